@@ -80,7 +80,8 @@ func (e *endpointRecord) maxSilence() time.Duration {
 	return unknownProbeTimeout
 }
 
-// nextPause returns the pause before the next probe, given the last probe's result and the pause before it.
+// nextPause returns the pause before the next probe, given the last probe's result and the pause
+// before it.
 func (e *endpointRecord) nextPause(result probeResult, previous time.Duration) time.Duration {
 	switch {
 	case !e.shouldProbe():

@@ -11,7 +11,8 @@ import (
 	"github.com/dnsguard/dnsguard/ctguard/ctguardtest"
 )
 
-// A client is pinned to a DNS pod that has been replaced, and the guard deletes its conntrack entry.
+// A client is pinned to a DNS pod that has been replaced, and the guard deletes its conntrack
+// entry.
 func Example() {
 	var (
 		client    = netip.MustParseAddrPort("10.244.1.1:40000")

@@ -95,7 +95,8 @@ func (g *Guard) postpone(f Flow, event bool) {
 	}
 }
 
-// deletePostponed deletes the flows that are still stale after their grace period, until ctx is canceled.
+// deletePostponed deletes the flows that are still stale after their grace period, until ctx is
+// canceled.
 func (g *Guard) deletePostponed(ctx context.Context) {
 	for {
 		p, ok := g.postponed.next(ctx)

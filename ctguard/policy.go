@@ -259,8 +259,8 @@ func (p *Policy) addsFrontend(old *Policy) bool {
 }
 
 // departedSince returns the endpoints to which a flow can be stale under p that was not under old.
-// There are none after adding a replica, for example. It compares the verdicts on sample flows to every
-// endpoint that either policy could treat specially, so it does not repeat the rules.
+// There are none after adding a replica, for example. It compares the verdicts on sample flows to
+// every endpoint that either policy could treat specially, so it does not repeat the rules.
 func (p *Policy) departedSince(old *Policy) map[netip.AddrPort]bool {
 	departed := make(map[netip.AddrPort]bool)
 	for frontend, t := range p.frontends {

@@ -26,8 +26,9 @@ const (
 	// milliseconds, so a probe gets as long as a client's query.
 	probeTimeout = GracePeriod
 
-	// unknownProbeTimeout applies to an unknown endpoint, which may be ready. Taking a slow one for dead
-	// would lose its replies for as long as the watch lags, so it gets the longest that a query can take.
+	// unknownProbeTimeout applies to an unknown endpoint, which may be ready. Taking a slow one for
+	// dead would lose its replies for as long as the watch lags, so it gets the longest that a
+	// query can take.
 	unknownProbeTimeout = idleAfter
 
 	// maxPeers is the number of other endpoints that are probed for comparison.
@@ -59,8 +60,8 @@ func probeOnce(ctx context.Context, p Prober, endpoint netip.AddrPort) error {
 	return err
 }
 
-// probeTwice makes up to two attempts, far enough apart that a short burst of loss affects only one.
-// It returns early if both fail, for example with ICMP port unreachable.
+// probeTwice makes up to two attempts, far enough apart that a short burst of loss affects only
+// one. It returns early if both fail, for example with ICMP port unreachable.
 func probeTwice(ctx context.Context, p Prober, endpoint netip.AddrPort, timeout time.Duration) probeResult {
 	var probes sync.WaitGroup
 	defer probes.Wait()

@@ -14,16 +14,16 @@ const (
 	// 0 to maxBackoff times their duration. That limits sweeps to a fifth of a CPU.
 	maxBackoff = 4
 
-	// A follow-up waits for followUpPause times that duration, which limits follow-ups to about 5% of a CPU.
-	// The maximum applies on a saturated node, where a sweep mostly waits for the CPU.
+	// A follow-up waits for followUpPause times that duration, which limits follow-ups to about 5%
+	// of a CPU. The maximum applies on a saturated node, where a sweep mostly waits for the CPU.
 	followUpPause    = 20
 	minFollowUpDelay = 2 * time.Second
 	maxFollowUpDelay = 30 * time.Second
 )
 
 // Where the kernel sends no events, only sweeps find the flows that kube-proxy's outdated rules
-// recreate. They run about 1, 3, 9 and 27 s after a change, and then every maxPollInterval. They stop when
-// there has been no change and no deletion for pollTimeout.
+// recreate. They run about 1, 3, 9 and 27 s after a change, and then every maxPollInterval. They
+// stop when there has been no change and no deletion for pollTimeout.
 const (
 	minPollInterval = time.Second // kube-proxy's default minSyncPeriod
 	maxPollInterval = 30 * time.Second

@@ -10,7 +10,8 @@ import (
 // maxCachedFlows limits the flow cache to about 1 MB.
 const maxCachedFlows = 4096
 
-// Sweep describes a sweep that has ended. If it failed, the counts cover the entries read until then.
+// Sweep describes a sweep that has ended. If it failed, the counts cover the entries read until
+// then.
 type Sweep struct {
 	Trigger   Trigger
 	Scanned   int // UDP entries in the table
@@ -140,8 +141,8 @@ func (g *Guard) sweepStale(ctx context.Context, d Decision, result *sweepResult)
 }
 
 // mayBeNew reports whether a stale flow from a dump needs a grace period. The first sweep after an
-// endpoint's departure finds the clients that were pinned to it. Later sweeps find what kube-proxy has
-// created since. An entry does not show its age, but an assured or idle one has had its time.
+// endpoint's departure finds the clients that were pinned to it. Later sweeps find what kube-proxy
+// has created since. An entry does not show its age, but an assured or idle one has had its time.
 func (g *Guard) mayBeNew(f Flow) bool {
 	if f.Assured || g.policy.Load().facts.Timeouts.Idle(f) >= GracePeriod {
 		return false

@@ -69,7 +69,8 @@ func (d *Datapath) Put(name []byte, qtype uint16, e cache.Entry, now time.Durati
 	d.answers.put(name, qtype, o, d.now())
 }
 
-// PutStale is like Put for an expired entry, which the kernel serves as a stale answer for the given time.
+// PutStale is like Put for an expired entry, which the kernel serves as a stale answer for the
+// given time.
 func (d *Datapath) PutStale(name []byte, qtype uint16, e cache.Entry, lifetime time.Duration) {
 	o := offer{entry: e, view: cache.Entry.StaleView, left: lifetime}
 	d.answers.put(name, qtype, o, d.now())
@@ -83,7 +84,8 @@ type offer struct {
 	left  time.Duration                // until the kernel's copy expires
 }
 
-// supersedes reports whether o replaces the answer in s. The same entry does so only after it has expired there.
+// supersedes reports whether o replaces the answer in s. The same entry does so only after it has
+// expired there.
 func (o *offer) supersedes(s *slot, kernelNow uint64) bool {
 	if o.entry.Stored() == s.entry.Stored() {
 		return s.expires <= kernelNow
@@ -103,8 +105,8 @@ func (a *answers) put(name []byte, qtype uint16, o offer, kernelNow uint64) {
 		return
 	}
 
-	// Check the length first. An answer that is too large is offered again on each hit in user space,
-	// which would otherwise pay for its view.
+	// Check the length first. An answer that is too large is offered again on each hit in user
+	// space, which would otherwise pay for its view.
 	var value *programAnswer
 	maxLen := dnsHeaderLen + len(name) + typeAndClassLen + int(programLimitMAX_BODY)
 	if o.entry.Len() <= maxLen {

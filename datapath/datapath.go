@@ -43,8 +43,8 @@ type Handler interface {
 	// ProbeReply reports the reply to a Probe. msg holds at least the DNS header; a long
 	// reply is cut off.
 	ProbeReply(key Key, msg []byte)
-	// ProxiedReply reports a reply to a Probe that does not prove access to kube-dns: it came from a DNS
-	// proxy, or reached the pod by a path that the programs do not watch.
+	// ProxiedReply reports a reply to a Probe that does not prove access to kube-dns: it came from
+	// a DNS proxy, or reached the pod by a path that the programs do not watch.
 	ProxiedReply(key Key)
 	// LinkRemoved reports that a veth is gone or no longer intercepted. Its leases are deleted.
 	LinkRemoved(ifindex int)
@@ -72,8 +72,8 @@ type Datapath struct {
 	throttles evictingMap[uint32, programThrottle]
 	early     earlyTable
 
-	// Each socket has its own mark, which tells the programs what to do with its frames. See enum mark
-	// in bpf/datapath.c.
+	// Each socket has its own mark, which tells the programs what to do with its frames. See enum
+	// mark in bpf/datapath.c.
 	replySocket, reinjectSocket, replaySocket, countOnlySocket, uncountedSocket *socket
 
 	inFlight inFlight
@@ -246,8 +246,9 @@ func (d *Datapath) CheckPermissions() error {
 	return err
 }
 
-// calibrateClock relates Go's monotonic clock to CLOCK_MONOTONIC, so that d.now needs no system call.
-// It keeps the best of several samples because the thread may be preempted between two readings.
+// calibrateClock relates Go's monotonic clock to CLOCK_MONOTONIC, so that d.now needs no system
+// call. It keeps the best of several samples because the thread may be preempted between two
+// readings.
 func (d *Datapath) calibrateClock() error {
 	d.started = time.Now()
 	for range 4 {

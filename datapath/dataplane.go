@@ -18,16 +18,17 @@ import (
 // map, which an update briefly needs.
 const MaxEndpoints = 2000
 
-// Dataplane describes the DNS Service on a node whose network plugin forwards in eBPF. Such a plugin
-// may translate the ClusterIP at the socket, deliver replies past the veth's egress hook, and send
-// queries to a DNS proxy. See bpf/dataplane.h, and [Datapath.SupportsDataplane].
+// Dataplane describes the DNS Service on a node whose network plugin forwards in eBPF. Such a
+// plugin may translate the ClusterIP at the socket, deliver replies past the veth's egress hook,
+// and send queries to a DNS proxy. See bpf/dataplane.h, and [Datapath.SupportsDataplane].
 type Dataplane struct {
 	// Endpoints are intercepted as if they were the ClusterIP of their IP family.
 	Endpoints []netip.Addr
 	// Serving are those of Endpoints that probes are sent to. A probe to the ClusterIP would not be
 	// translated, since it comes from no socket.
 	Serving []netip.Addr
-	// Local are the addresses of the DNS pods on this node. Replies enter the node through their veths.
+	// Local are the addresses of the DNS pods on this node. Replies enter the node through their
+	// veths.
 	Local []netip.Addr
 }
 
@@ -56,8 +57,8 @@ type entryInterface struct {
 
 // isEntry reports whether an interface that is not a pod's is an entryInterface.
 func isEntry(iface netlink.Link, uplinks []int) bool {
-	// Bonds, VLANs and bridges need no program: they receive their packets from these kinds. Veths are
-	// left out because some, such as cilium_net, carry the replies of a DNS proxy on the node.
+	// Bonds, VLANs and bridges need no program: they receive their packets from these kinds. Veths
+	// are left out because some, such as cilium_net, carry the replies of a DNS proxy on the node.
 	entryKinds := []string{"device", "vxlan", "geneve", "ipip", "ip6tnl", "wireguard"}
 	a := iface.Attrs()
 	if a.Flags&net.FlagUp == 0 || a.Flags&net.FlagLoopback != 0 {

@@ -32,20 +32,21 @@
 //
 // # Source files
 //
-// Start with packet.go, the life of a delivered packet, and heartbeat.go, which fails open. links.go
-// attaches the programs, and cache.go fills the kernel's cache. The programs are in bpf/, and the
-// identifiers that start with "program" are generated from them.
+// Start with packet.go, the life of a delivered packet, and heartbeat.go, which fails open.
+// links.go attaches the programs, and cache.go fills the kernel's cache. The programs are in bpf/,
+// and the identifiers that start with "program" are generated from them.
 //
 // # Invariants
 //
-//   - A delivered packet ends exactly once, and is reinjected at most once. A pause and [Datapath.Close]
-//     reinject those that the Handler still holds.
+//   - A delivered packet ends exactly once, and is reinjected at most once. A pause and
+//     [Datapath.Close] reinject those that the Handler still holds.
 //   - A query that both kube-dns and the Handler answer is counted once, with its first response.
 //     The other is dropped, unless the first is an error or truncated.
 //   - The caller writes the heartbeat, while it can keep answers fresh. Without it no query is
 //     intercepted, so the clsact filters that a killed process leaves on a kernel without tcx
 //     are harmless.
-//   - If one veth keeps the Handler from catching up with the ring, its packets are reinjected for 1 s.
+//   - If one veth keeps the Handler from catching up with the ring, its packets are reinjected for
+//     1 s.
 //   - A pod is identified by its veth, whichever source address it uses. See [Datapath.PodOf].
 //   - Traffic never creates or extends a lease. Leases end with their veth.
 //   - The kernel's responses equal those of resolver/cache byte for byte, and expire with them.

@@ -47,7 +47,8 @@ func (d *Datapath) replyEarly(p *Packet, msg []byte) (first bool) {
 	if !claimed && p.early.has(programEarlySERVER_FINAL) {
 		return false
 	}
-	// The swap also fails if the state was reused for a later query. The reply then counts as first.
+	// The swap also fails if the state was reused for a later query. The reply then counts as
+	// first.
 	first = claimed || !p.early.has(programEarlySERVER_RESPONDED)
 	if err := d.sendReply(p, msg); err != nil {
 		p.early.compareAndSwap(flags, 0) // the client needs kube-dns's response after all
@@ -57,8 +58,9 @@ func (d *Datapath) replyEarly(p *Packet, msg []byte) (first bool) {
 	return first
 }
 
-// abandon is called when the Handler will not answer a query that was reinjected early. Unless kube-dns
-// has responded, the query is not counted yet, so the ingress program counts it as bypassed now.
+// abandon is called when the Handler will not answer a query that was reinjected early. Unless
+// kube-dns has responded, the query is not counted yet, so the ingress program counts it as
+// bypassed now.
 func (d *Datapath) abandon(p *Packet) {
 	p.early.releaseIfUnanswered()
 	if !p.early.has(programEarlySERVER_RESPONDED) {
@@ -130,5 +132,6 @@ func (s earlyState) compareAndSwap(from, to programEarly) (swapped bool) {
 	return s.word.CompareAndSwap(s.encode(from), s.encode(to))
 }
 
-// releaseIfUnanswered makes the egress program treat a later response like that to a bypassed query.
+// releaseIfUnanswered makes the egress program treat a later response like that to a bypassed
+// query.
 func (s earlyState) releaseIfUnanswered() { s.word.CompareAndSwap(s.encode(0), 0) }

@@ -31,7 +31,8 @@ func TestReinjectEarly(t *testing.T) {
 			defer conn.Close()
 			client, id := &dns.Conn{Conn: conn}, uint16(0)
 
-			// begin returns the packet, and a function that sends kube-dns's response to the client.
+			// begin returns the packet, and a function that sends kube-dns's response to the
+			// client.
 			begin := func() (*Packet, func()) {
 				query := newQuery()
 				id++

@@ -77,9 +77,9 @@ func (d *Datapath) Beat() {
 	atomic.StoreUint32(&d.state.Suspended, 0)
 }
 
-// Pause bypasses misses and new connections until the next Beat, and reinjects every packet that
-// is waiting for the Handler. It renews the heartbeat, so hits and open connections continue.
-// It does not call the Handler, so it cannot hang with it. It must not be called once Close has begun.
+// Pause bypasses misses and new connections until the next Beat, and reinjects every packet that is
+// waiting for the Handler. It renews the heartbeat, so hits and open connections continue. It does
+// not call the Handler, so it cannot hang with it. It must not be called once Close has begun.
 func (d *Datapath) Pause() {
 	d.stopMisses()
 	atomic.StoreUint64(&d.state.Heartbeat, d.now())

@@ -22,7 +22,8 @@ type hook interface {
 	Close() error
 }
 
-// direction is a tc attachment point. What a pod sends passes the ingress of the node's end of its veth.
+// direction is a tc attachment point. What a pod sends passes the ingress of the node's end of its
+// veth.
 type direction uint8
 
 const (
@@ -59,7 +60,8 @@ func hasTCX(program *ebpf.Program) bool {
 	return !errors.Is(attachNowhere(program), ebpf.ErrNotSupported)
 }
 
-// attachNowhere attaches with tcx to an interface that does not exist. ENODEV shows that it would work.
+// attachNowhere attaches with tcx to an interface that does not exist. ENODEV shows that it would
+// work.
 func attachNowhere(program *ebpf.Program) error {
 	_, err := link.AttachTCX(link.TCXOptions{Program: program, Interface: math.MaxInt32, Attach: ebpf.AttachTCXIngress})
 	return err

@@ -41,8 +41,8 @@ func (d *Datapath) SetLease(k Key, ttl time.Duration) error {
 	return errors.Join(d.assignSNATAddr(k), d.putLease(k, programOutcomeLEASED, ttl))
 }
 
-// SetBypass is like SetLease, but leaves the client's packets to the kube-proxy path and counts them
-// under why.
+// SetBypass is like SetLease, but leaves the client's packets to the kube-proxy path and counts
+// them under why.
 func (d *Datapath) SetBypass(k Key, why Reason, ttl time.Duration) error {
 	return d.putLease(k, programOutcome(why), ttl)
 }

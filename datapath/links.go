@@ -45,9 +45,9 @@ type Link struct {
 }
 
 const (
-	// cniGrace delays adding a clsact qdisc to a new veth, unless kubelet reports its address earlier.
-	// The bandwidth plugin fails the pod's sandbox if it cannot add its ingress qdisc, and can be
-	// configured to add one to every pod.
+	// cniGrace delays adding a clsact qdisc to a new veth, unless kubelet reports its address
+	// earlier. The bandwidth plugin fails the pod's sandbox if it cannot add its ingress qdisc, and
+	// can be configured to add one to every pod.
 	cniGrace = 10 * time.Second
 	// attachRetry is the interval between attempts to attach to a veth, or to reconcile at all.
 	attachRetry = 10 * time.Second
@@ -184,8 +184,8 @@ func (l *links) run(stop <-chan struct{}, removed func(ifindex int)) {
 	}
 }
 
-// reconcile applies s to the node's current interfaces. It calls removed for each veth that is gone or
-// no longer intercepted. An error on one interface does not keep it from handling the others.
+// reconcile applies s to the node's current interfaces. It calls removed for each veth that is gone
+// or no longer intercepted. An error on one interface does not keep it from handling the others.
 func (l *links) reconcile(s *Settings, stop <-chan struct{}, removed func(ifindex int)) error {
 	t, err := readTopology()
 	if err != nil {
@@ -240,7 +240,8 @@ func (l *links) reconcile(s *Settings, stop <-chan struct{}, removed func(ifinde
 	return err
 }
 
-// pruneVeths forgets the veths that are gone or have lost a program. addVeths treats the latter as new.
+// pruneVeths forgets the veths that are gone or have lost a program. addVeths treats the latter as
+// new.
 func (l *links) pruneVeths(t *topology, removed func(ifindex int)) (err error) {
 	for ifindex, v := range l.veths {
 		if _, exists := t.pods[ifindex]; !exists || !v.intact() {
@@ -332,8 +333,8 @@ func (l *links) remove(v *veth, removed func(ifindex int)) error {
 	return err
 }
 
-// deleteProbes forgets the probes in flight on a veth. A late reply would otherwise admit the next pod that
-// gets the same index and address.
+// deleteProbes forgets the probes in flight on a veth. A late reply would otherwise admit the next
+// pod that gets the same index and address.
 func (l *links) deleteProbes(ifindex int) {
 	scanHash(l.objects.Probes, func(key programProbeKey, p *programProbe) {
 		if int(p.Client.Ifindex) == ifindex {

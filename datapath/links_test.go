@@ -101,7 +101,8 @@ func TestPodsComeAndGo(t *testing.T) {
 	})
 }
 
-// Callers never wait for the reconciler, reconciliations are rate-limited, and an idle node is not reconciled.
+// Callers never wait for the reconciler, reconciliations are rate-limited, and an idle node is not
+// reconciled.
 func TestFullNode(t *testing.T) {
 	onNode(t, []layout{routed}, func(t *testing.T, n *node) {
 		const pods = 250

@@ -129,7 +129,8 @@ func (d *Datapath) Reply(p *Packet, msg []byte) (first bool) {
 }
 
 func (d *Datapath) sendReply(p *Packet, msg []byte) error {
-	// Reply from the address that was queried. For one of Dataplane.Endpoints, that is not p.Server.
+	// Reply from the address that was queried. For one of Dataplane.Endpoints, that is not
+	// p.Server.
 	client, server := p.frame.endpoints()
 	return d.replySocket.sendUDP(p.Ifindex, server, client, msg)
 }
@@ -141,8 +142,9 @@ func (d *Datapath) Reinject(p *Packet, why Reason) {
 	d.reinject(p, why)
 }
 
-// Replay continues a connection whose SYN has waited for its client's access to be checked. The programs
-// send the SYN to the listener even if the client has no lease yet, or to kube-dns if the client is bypassed.
+// Replay continues a connection whose SYN has waited for its client's access to be checked. The
+// programs send the SYN to the listener even if the client has no lease yet, or to kube-dns if the
+// client is bypassed.
 func (d *Datapath) Replay(p *Packet) {
 	defer d.inFlight.remove(p)
 	if p.end() != packetEnded {

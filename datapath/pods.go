@@ -18,7 +18,8 @@ import (
 // A pod whose addresses are not known and that uses another's gets the placeholder ::%ifindex.
 func (d *Datapath) PodOf(k Key) netip.Addr { return d.links.pods.identify(k.Ifindex, k.Client) }
 
-// IsPod reports whether addr belongs to the pod behind a veth, even one that is not in Settings.Pods.
+// IsPod reports whether addr belongs to the pod behind a veth, even one that is not in
+// Settings.Pods.
 func (d *Datapath) IsPod(addr netip.Addr) bool { return d.links.pods.owner(addr) != 0 }
 
 // podTable relates veths and addresses. It is safe for concurrent use.
@@ -55,8 +56,8 @@ func (p *podTable) identify(ifindex int, source netip.Addr) netip.Addr {
 	return id
 }
 
-// canIdentifyLocked reports whether addr may serve as the identity of a veth: it belongs to the veth,
-// or it has no owner and none of the veth's addresses is known.
+// canIdentifyLocked reports whether addr may serve as the identity of a veth: it belongs to the
+// veth, or it has no owner and none of the veth's addresses is known.
 func (p *podTable) canIdentifyLocked(ifindex int, addr netip.Addr) bool {
 	owner := p.owners[addr]
 	if owner == ifindex {
@@ -82,7 +83,8 @@ func (p *podTable) isForeign(ifindex int, addr netip.Addr) bool {
 	return len(sameFamily(p.addrs[ifindex], addr)) > 0
 }
 
-// update replaces the veths and their addresses. It keeps the identities that they do not contradict.
+// update replaces the veths and their addresses. It keeps the identities that they do not
+// contradict.
 func (p *podTable) update(veths map[int]*veth) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

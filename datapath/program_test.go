@@ -645,7 +645,8 @@ func BenchmarkOtherTraffic(b *testing.B) {
 	b.ReportMetric(float64(ingress+egress), "ns/op")
 }
 
-// The verifier is stricter with fewer capabilities. Unlike TestCapabilities in e2e/node, this also runs on arm64.
+// The verifier is stricter with fewer capabilities. Unlike TestCapabilities in e2e/node, this also
+// runs on arm64.
 func TestAnswersWithManifestCapabilities(t *testing.T) {
 	testenv.Require(t)
 	_ = rlimit.RemoveMemlock() // on Linux 5.10, the daemon needs SYS_RESOURCE for this

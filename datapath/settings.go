@@ -14,12 +14,13 @@ type Settings struct {
 	// Servers are the addresses whose port 53 is intercepted, at most 32. Without any, the
 	// programs are not attached to pods' veths at all.
 	Servers []netip.Addr
-	// Dataplane is nil unless the network plugin forwards in eBPF. Servers must then be the ClusterIPs.
+	// Dataplane is nil unless the network plugin forwards in eBPF. Servers must then be the
+	// ClusterIPs.
 	Dataplane *Dataplane
 	// BypassAll leaves every query to the kube-proxy path. Counters and probes keep working.
 	BypassAll bool
-	// Outage says that kube-dns is down, or fails all cluster names. Misses then wait for a slow Handler
-	// instead of failing open.
+	// Outage says that kube-dns is down, or fails all cluster names. Misses then wait for a slow
+	// Handler instead of failing open.
 	Outage bool
 	// Exclude lists clients that are always bypassed.
 	Exclude []netip.Prefix

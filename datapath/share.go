@@ -15,18 +15,18 @@ const (
 	turnsPerMaxWait = 5
 	// throttleTime limits a flooding veth to one turn per second, or 2 % of the reader's time.
 	throttleTime = time.Second
-	// freeTurnsInOutage is the backlog, in turns, up to which nothing is charged in an outage: 400 ms by
-	// default. A flood is still throttled before other pods' queries are bypassed at 1 s: with a tenth of
-	// a core, they waited at most 600 ms.
+	// freeTurnsInOutage is the backlog, in turns, up to which nothing is charged in an outage:
+	// 400 ms by default. A flood is still throttled before other pods' queries are bypassed at 1 s:
+	// with a tenth of a core, they waited at most 600 ms.
 	freeTurnsInOutage = 2
-	// latePacketsPerTurn limits the work that a flood can start in a daemon that is already behind. With a
-	// twentieth of a core, 128 misses delay it by most of the heartbeat timeout.
+	// latePacketsPerTurn limits the work that a flood can start in a daemon that is already behind.
+	// With a twentieth of a core, 128 misses delay it by most of the heartbeat timeout.
 	latePacketsPerTurn = 32
 )
 
 // readerShare keeps one veth from delaying the packets of the others in the ring. A veth that uses
-// up its turn before the ring runs empty is throttled: its packets take the kube-proxy path. Nothing
-// is limited while the reader keeps up. Only the reader's goroutine may use it.
+// up its turn before the ring runs empty is throttled: its packets take the kube-proxy path.
+// Nothing is limited while the reader keeps up. Only the reader's goroutine may use it.
 type readerShare struct {
 	used      map[int]time.Duration // by ifindex, since the ring was last empty
 	throttled map[int]time.Time     // until when, by ifindex
@@ -38,7 +38,8 @@ func newReaderShare() readerShare {
 
 func (s *readerShare) allows(ifindex int) bool { return !time.Now().Before(s.throttled[ifindex]) }
 
-// charge records how long one of a veth's packets waited in the ring, and how long it took to handle.
+// charge records how long one of a veth's packets waited in the ring, and how long it took to
+// handle.
 func (s *readerShare) charge(ifindex int, waited, took, turn time.Duration) {
 	// One slow call must not throttle a veth: the daemon may have been preempted.
 	cost := min(took, turn/2)
@@ -54,9 +55,9 @@ func (s *readerShare) charge(ifindex int, waited, took, turn time.Duration) {
 	}
 }
 
-// chargeInOutage is charge while kube-dns is down. A throttled veth then loses the stale answers to its
-// misses, so it is charged only once the backlog endangers the others. The wait itself is never charged,
-// because the veth may not have caused it.
+// chargeInOutage is charge while kube-dns is down. A throttled veth then loses the stale answers to
+// its misses, so it is charged only once the backlog endangers the others. The wait itself is never
+// charged, because the veth may not have caused it.
 func (s *readerShare) chargeInOutage(ifindex int, waited, took, turn time.Duration) {
 	if waited > freeTurnsInOutage*turn {
 		s.charge(ifindex, 0, took, turn)

@@ -15,7 +15,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// sendBufferSize is large because frames are charged to the socket while they wait in a backlog queue.
+// sendBufferSize is large because frames are charged to the socket while they wait in a backlog
+// queue.
 const sendBufferSize = 4 << 20
 
 // frameBuffer fits a frame of the usual MTU. Larger frames are allocated.

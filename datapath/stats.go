@@ -177,8 +177,8 @@ func (d *Datapath) Counters() map[Key]Counters {
 	return all
 }
 
-// Event describes a UDP response that the Handler did not send. Name and Type are zero if the response has
-// no readable question, as is usual for FORMERR.
+// Event describes a UDP response that the Handler did not send. Name and Type are zero if the
+// response has no readable question, as is usual for FORMERR.
 type Event struct {
 	Time        time.Time
 	Client      netip.Addr // see Datapath.PodOf
@@ -189,8 +189,8 @@ type Event struct {
 	Latency     time.Duration // 0 for a cache hit, or if the query was not timed
 }
 
-// Trace selects the responses that always cause an Event. The others are sampled: only each client's
-// first 16 per second cause one.
+// Trace selects the responses that always cause an Event. The others are sampled: only each
+// client's first 16 per second cause one.
 type Trace uint32
 
 // The values are sets of rcodes.

@@ -10,8 +10,8 @@ import (
 	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
-// TestSNATAddrReuse checks that pod churn neither exhausts the SNAT addresses nor takes one from a client
-// that keeps renewing its lease. The TestListener tests in e2e/node cover the packet path.
+// TestSNATAddrReuse checks that pod churn neither exhausts the SNAT addresses nor takes one from a
+// client that keeps renewing its lease. The TestListener tests in e2e/node cover the packet path.
 func TestSNATAddrReuse(t *testing.T) {
 	testenv.Require(t)
 	d, err := New(Config{})

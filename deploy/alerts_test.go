@@ -36,7 +36,8 @@ const (
 
 func state(name string) string { return fmt.Sprintf(`intercept_state_info{state=%q}`, name) }
 
-// workloads returns n workloads of 40 queries per second, of which the first few get errors at a rate.
+// workloads returns n workloads of 40 queries per second, of which the first few get errors at a
+// rate.
 func workloads(n, failing int, rate float64) signals {
 	s := signals{servfails: float64(failing) * rate}
 	for i := range n {
@@ -143,7 +144,8 @@ const (
 // phases are offsets of scrapes: the latest and the earliest after onset, and one in between.
 var phases = []time.Duration{step, 2 * step, 8 * step}
 
-// A scrapedPod is scraped at phase and then every interval. It has a fault from onset+delay for length.
+// A scrapedPod is scraped at phase and then every interval. It has a fault from onset+delay for
+// length.
 type scrapedPod struct {
 	node, pod               string
 	interval, phase, length time.Duration
@@ -245,8 +247,8 @@ func scenario(name string, targets []scrapedPod, deadline time.Duration, alerts 
 	}
 }
 
-// withText adds to a scenario the annotations of its only alert, a minute before a lasting fault ends.
-// An empty summary stands for the rule's own, which then must be free of templates.
+// withText adds to a scenario the annotations of its only alert, a minute before a lasting fault
+// ends. An empty summary stands for the rule's own, which then must be free of templates.
 func withText(test object, r rule, labels map[string]string, summary, description string) object {
 	labels["severity"] = r.Labels["severity"]
 	test["alert_rule_test"] = []object{{
@@ -350,8 +352,8 @@ func TestPages(t *testing.T) {
 	}
 }
 
-// steady expects one page, without a break from deadline to the end of the first target's fault. It must
-// end within 4 minutes of the last recovery.
+// steady expects one page, without a break from deadline to the end of the first target's fault. It
+// must end within 4 minutes of the last recovery.
 func steady(name string, deadline time.Duration, alert string, targets ...scrapedPod) object {
 	const firing = `group by (alertname, node) (ALERTS{alertstate="firing"})`
 	test := scenario(name, targets, deadline, alert)
@@ -405,7 +407,8 @@ func TestHiddenOutages(t *testing.T) {
 	t.Parallel()
 	const interval, page = 30 * time.Second, 4 * time.Minute
 	cluster := named(clusterFailures)
-	// only returns a node whose daemon takes 30 s to detect the fault, and is then scraped as late as possible.
+	// only returns a node whose daemon takes 30 s to detect the fault, and is then scraped as late
+	// as possible.
 	only := func(s signals) []scrapedPod {
 		return []scrapedPod{{node: "a", interval: interval, phase: step, delay: interval, length: lasting, fault: s}}
 	}

@@ -10,8 +10,8 @@ import (
 	"testing"
 )
 
-// fakeKubectl stands in for a healthy cluster with Cilium, which the test cluster cannot run. Each object is a file.
-// It runs the test's own case patterns before the default ones.
+// fakeKubectl stands in for a healthy cluster with Cilium, which the test cluster cannot run. Each
+// object is a file. It runs the test's own case patterns before the default ones.
 const fakeKubectl = `#!/bin/sh
 echo "$*" >>calls
 address() { printf 'Server: 10.96.0.10\nAddress: 10.96.0.10:53\n\nName: x\nAddress: 10.96.1.1\n'; }
@@ -80,7 +80,8 @@ func TestCheckNodeScript(t *testing.T) {
 	}
 }
 
-// runCheckNode runs scripts/check-node.sh with fakeKubectl, and returns its output and kubectl's arguments.
+// runCheckNode runs scripts/check-node.sh with fakeKubectl, and returns its output and kubectl's
+// arguments.
 func runCheckNode(t *testing.T, patterns, missing string) (output, calls string, exitCode int) {
 	t.Helper()
 	programs := []string{"awk", "bash", "cat", "env", "grep", "od", "paste", "rm", "sed", "sleep", "sort", "touch", "tr"}

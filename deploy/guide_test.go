@@ -111,9 +111,9 @@ func chartVersion(t *testing.T) string {
 	return chart.Version
 }
 
-// TestDocumentedVersion checks that the documents name the chart's own version. That is the one which a user's
-// build pushes, and the only one that the release workflow publishes. Without a version, Helm would skip a
-// pre-release, and a change of values could also upgrade dnsguard.
+// TestDocumentedVersion checks that the documents name the chart's own version. That is the one
+// which a user's build pushes, and the only one that the release workflow publishes. Without a
+// version, Helm would skip a pre-release, and a change of values could also upgrade dnsguard.
 func TestDocumentedVersion(t *testing.T) {
 	const prefix = `--version |targetRevision: |version: |version=|charts/dnsguard:|dist/dnsguard-`
 	version := regexp.MustCompile(`(` + prefix + `)\d+\.\d+\.\d+(?:-[a-z]+\.\d+)?`)

@@ -410,8 +410,8 @@ func checkRuntime(t *testing.T, c corev1.Container) {
 	}
 }
 
-// The default limits must fit GOMEMLIMIT when all are reached at once. TestFitsMemoryLimit in e2e/node
-// measures the total.
+// The default limits must fit GOMEMLIMIT when all are reached at once. TestFitsMemoryLimit in
+// e2e/node measures the total.
 func TestDefaultLimitsFitMemory(t *testing.T) {
 	// Go's memory, in bytes.
 	const (

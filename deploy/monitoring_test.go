@@ -357,7 +357,8 @@ func TestDashboard(t *testing.T) {
 // object is a mapping in promtool's test file.
 type object = map[string]any
 
-// expect returns a promtool query whose result at a time must be 1 for exactly the given label sets.
+// expect returns a promtool query whose result at a time must be 1 for exactly the given label
+// sets.
 func expect(expr string, at time.Duration, labelSets []string) object {
 	var samples []object
 	for _, labels := range labelSets {
@@ -397,8 +398,8 @@ func promtool(t *testing.T, tests ...object) {
 }
 
 // incidents maps recordings of real nodes to the alerts that must fire. They are written by
-// "go test -tags long ./e2e/cluster -run TestRecord -record". Two recorded seconds are replayed as a minute:
-// unanswered queries are counted in batches, so the counter does not grow every second.
+// "go test -tags long ./e2e/cluster -run TestRecord -record". Two recorded seconds are replayed as
+// a minute: unanswered queries are counted in batches, so the counter does not grow every second.
 var incidents = map[string][]string{
 	"healthy":             nil,
 	"coredns-outage":      {nodeFailures},              // stale answers hide the first 20 s from clients

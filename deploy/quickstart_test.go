@@ -28,7 +28,8 @@ PATTERNS
 esac
 `
 
-// fakePath returns a directory with the host's programs, and with script as each of the fakes but the missing one.
+// fakePath returns a directory with the host's programs, and with script as each of the fakes but
+// the missing one.
 func fakePath(t *testing.T, programs, fakes []string, missing, script string) string {
 	t.Helper()
 	bin := t.TempDir()
@@ -134,7 +135,8 @@ func TestQuickStartPrerequisites(t *testing.T) {
 	}
 }
 
-// TestQuickStartRootless checks that no cluster is created if the engine that kind would use is rootless.
+// TestQuickStartRootless checks that no cluster is created if the engine that kind would use is
+// rootless.
 func TestQuickStartRootless(t *testing.T) {
 	const rootlessPodman = `"podman info") echo "    rootless: true" ;;`
 	for _, tt := range []struct{ name, patterns, missing, wantErr string }{
@@ -155,7 +157,8 @@ func TestQuickStartRootless(t *testing.T) {
 	}
 }
 
-// TestQuickStartWaitFails checks that a failed wait prints its pods' log, even if their events are unavailable.
+// TestQuickStartWaitFails checks that a failed wait prints its pods' log, even if their events are
+// unavailable.
 func TestQuickStartWaitFails(t *testing.T) {
 	for wait, logs := range map[string]string{
 		"status deploy/coredns": "kube-system logs -l k8s-app=kube-dns ",

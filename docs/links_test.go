@@ -56,7 +56,8 @@ func TestLinks(t *testing.T) {
 	}
 }
 
-// TestReferences checks the documents that code, messages and manifests name by their path from the root.
+// TestReferences checks the documents that code, messages and manifests name by their path from the
+// root.
 func TestReferences(t *testing.T) {
 	var (
 		generated = regexp.MustCompile(`^(\.cache|\.git|bin|dist)$`)

@@ -133,6 +133,6 @@ func (c Config) Rules() string {
 	return c.failOpenTable(node{}).String() + c.listenerTable(node{}).String()
 }
 
-// empty reports whether c needs no table. A fail-open table that an earlier process left then stays,
-// as it does when dnsguard is stopped: pods may still use its address.
+// empty reports whether c needs no table. A fail-open table that an earlier process left then
+// stays, as it does when dnsguard is stopped: pods may still use its address.
 func (c Config) empty() bool { return len(c.Addresses) == 0 && c.Listener.Port == 0 }

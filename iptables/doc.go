@@ -39,8 +39,8 @@
 //	10.96.0.10:53      169.254.20.53:9553   169.254.20.53:9553
 //	169.254.20.10:53   169.254.20.53:53     169.254.20.10:9553
 //
-// A reply's source address thus identifies the address that the client queried. 169.254.20.53 is the
-// listener's private address ([ListenerAddr]), whose local route keeps the query on the node.
+// A reply's source address thus identifies the address that the client queried. 169.254.20.53 is
+// the listener's private address ([ListenerAddr]), whose local route keeps the query on the node.
 //
 // # A packet's way
 //

@@ -47,7 +47,8 @@ func (c Config) failOpenTable(n node) table {
 	return t
 }
 
-// failOpenQueryChain sends queries to kube-dns, unless another server on this node has their address.
+// failOpenQueryChain sends queries to kube-dns, unless another server on this node has their
+// address.
 func (c Config) failOpenQueryChain(n node) chain {
 	query := chain{name: "query"}
 	query.add(socketPriority(priorityLocal), notrack(), accept()) // or kube-proxy would translate a ClusterIP
@@ -70,9 +71,9 @@ func (c Config) failOpenQueryChain(n node) chain {
 	return query
 }
 
-// takeoverRules handles the addresses that a killed NodeLocal DNSCache has left. The source chain masquerades
-// host clients that send from one. The rules in returned leave queries to NodeLocal once it has a socket
-// again, which can happen while no daemon is running.
+// takeoverRules handles the addresses that a killed NodeLocal DNSCache has left. The source chain
+// masquerades host clients that send from one. The rules in returned leave queries to NodeLocal
+// once it has a socket again, which can happen while no daemon is running.
 func (n node) takeoverRules() (source chain, returned []rule) {
 	source = baseChain(sourceChain, "nat", unix.NF_INET_POST_ROUTING, beforeSourceNAT)
 	for _, h := range n.holders {

@@ -272,7 +272,8 @@ func TestObserverEndsTakeover(t *testing.T) {
 	}
 }
 
-// Queries that reach NodeLocal DNSCache through the uplink are dropped only if they would be diverted.
+// Queries that reach NodeLocal DNSCache through the uplink are dropped only if they would be
+// diverted.
 func TestNodeLocalThroughUplink(t *testing.T) {
 	f := newFixture(t)
 	shell(t, f.Gateway, fmt.Sprintf("ip route replace %v via %v", link4, f.Node.IP4))

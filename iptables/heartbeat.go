@@ -17,8 +17,9 @@ const (
 	busySet   = "busy"   // the listener has no capacity for new TCP connections
 )
 
-// heartbeatRules returns the receiving end of a [Heartbeat]. Each signal is a datagram to 127.0.0.1:53
-// whose socket priority says which method sent it. The rules update the flags and drop the datagram.
+// heartbeatRules returns the receiving end of a [Heartbeat]. Each signal is a datagram to
+// 127.0.0.1:53 whose socket priority says which method sent it. The rules update the flags and drop
+// the datagram.
 func heartbeatRules(timeout time.Duration) []rule {
 	setAlive := portSet(aliveSet).update(timeout)
 	setBusy := portSet(busySet).update(timeout)
@@ -67,7 +68,8 @@ func (h *Heartbeat) Busy() { h.send(priorityBusy) }
 // heartbeat, so open connections continue.
 func (h *Heartbeat) Pause() { h.send(priorityPaused) }
 
-// Expire is like Pause, but does not renew the heartbeat. Open connections end when the heartbeat expires.
+// Expire is like Pause, but does not renew the heartbeat. Open connections end when the heartbeat
+// expires.
 func (h *Heartbeat) Expire() { h.send(priorityExpiring) }
 
 // send ignores errors: the drop is reported as EPERM, and a lost beat fails open.
@@ -92,7 +94,8 @@ func (h *Heartbeat) send(priority int) {
 		}
 		h.priority = priority
 	}
-	// EPERM means that a rule has dropped the datagram. Any other error may be the ICMP error for an earlier one.
+	// EPERM means that a rule has dropped the datagram. Any other error may be the ICMP error for
+	// an earlier one.
 	if errno := sendEmpty(h.fd); errno != 0 && errno != unix.EPERM {
 		_ = sendEmpty(h.fd)
 	}

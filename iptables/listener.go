@@ -15,8 +15,9 @@ const listenerTableName = "dnsguard"
 func private4() netip.Addr { return ListenerAddr(netip.IPv4Unspecified()) }
 func private6() netip.Addr { return ListenerAddr(netip.IPv6Unspecified()) }
 
-// listenerTable builds the table that lives as long as the process. The package documentation follows
-// a packet through it. Each step appends rules, so an earlier step takes precedence over a later one.
+// listenerTable builds the table that lives as long as the process. The package documentation
+// follows a packet through it. Each step appends rules, so an earlier step takes precedence over a
+// later one.
 func (c Config) listenerTable(n node) table {
 	b := newListenerBuilder(c, n)
 	b.receiveHeartbeat()
@@ -36,7 +37,8 @@ func (c Config) listenerTable(n node) table {
 	return b.table
 }
 
-// listenerBuilder holds the chains that all nameserver addresses share. See [redirector] for the others.
+// listenerBuilder holds the chains that all nameserver addresses share. See [redirector] for the
+// others.
 type listenerBuilder struct {
 	config Config
 	node   node
@@ -70,7 +72,8 @@ func (b *listenerBuilder) receiveHeartbeat() {
 	b.host.rules = append(b.host.rules, heartbeatRules(b.config.Listener.HeartbeatTimeout)...)
 }
 
-// protectListener makes the listener reachable only from the node, through [Interface] or by a redirect.
+// protectListener makes the listener reachable only from the node, through [Interface] or by a
+// redirect.
 func (b *listenerBuilder) protectListener() {
 	for a, match := range b.config.fromOtherHosts(b.node) {
 		if !b.node.yields(a) {
@@ -91,7 +94,8 @@ func (b *listenerBuilder) protectListener() {
 	}
 }
 
-// passLocalProbes lets the probes of [refusesQueries] reach NodeLocal DNSCache instead of the listener.
+// passLocalProbes lets the probes of [refusesQueries] reach NodeLocal DNSCache instead of the
+// listener.
 func (b *listenerBuilder) passLocalProbes() {
 	b.host.add(socketPriority(priorityLocal), accept())
 	b.deliver.add(socketPriority(priorityLocal), accept())
@@ -119,7 +123,8 @@ func (b *listenerBuilder) redirectQueries(server netip.Addr) {
 	b.pods.add(daddr.is(server), jump(fromPods.name))
 }
 
-// translateClusterIP rewrites the source of replies. Redirected queries already have the socket's address.
+// translateClusterIP rewrites the source of replies. Redirected queries already have the socket's
+// address.
 func (b *listenerBuilder) translateClusterIP(server netip.Addr) {
 	for _, p := range []protocol{udp, tcp} {
 		fromSocket := join(saddr.is(ListenerAddr(server)), sport.is(p, b.config.Listener.Port))
@@ -161,7 +166,8 @@ func (b *listenerBuilder) sendRestToKubeDNS() {
 	}
 }
 
-// attachToHooks adds the shared chains to the table, behind prefilters that other traffic does not match.
+// attachToHooks adds the shared chains to the table, behind prefilters that other traffic does not
+// match.
 func (b *listenerBuilder) attachToHooks() {
 	output := baseChain("output", "route", unix.NF_INET_LOCAL_OUT, afterRaw, onQueries(b.host.name)...)
 	b.prerouting.rules = append(b.prerouting.rules, onQueries(b.pods.name)...)
@@ -176,7 +182,8 @@ func (b *listenerBuilder) attachToHooks() {
 	toDNS := dport.is(anyProtocol, dnsPort)
 	toPrivate4 := daddr.mayBe(private4())
 	toPrivate6 := daddr.mayBe(private6())
-	// Interface needs no prefilter here: what the datapath sends through it is for a private address.
+	// Interface needs no prefilter here: what the datapath sends through it is for a private
+	// address.
 	b.table.addPrefiltered(b.prerouting, toPrivate4, toPrivate6, toDNS, dport.is(anyProtocol, b.config.Listener.Port))
 	b.table.addPrefiltered(output, toDNS)
 	b.table.addPrefiltered(b.replies, oifname.is(Interface), sport.is(anyProtocol, b.config.Listener.Port))
@@ -184,8 +191,8 @@ func (b *listenerBuilder) attachToHooks() {
 	b.table.addPrefiltered(b.deliver, toPrivate4, toPrivate6, toDNS)
 }
 
-// undoMisrouted adds the chains that return a redirected packet to the kube-proxy path if it was not
-// routed to the listener. That happens to sockets that are bound to an interface
+// undoMisrouted adds the chains that return a redirected packet to the kube-proxy path if it was
+// not routed to the listener. That happens to sockets that are bound to an interface
 // (SO_BINDTODEVICE), which no rule can recognize beforehand.
 func (b *listenerBuilder) undoMisrouted() {
 	c := b.config

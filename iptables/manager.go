@@ -58,7 +58,8 @@ func (m *Manager) Sync(c Config) Status {
 	return s
 }
 
-// syncFailOpen installs the fail-open table, and returns [Status.FailOpen] and [Status.FailOpenErr].
+// syncFailOpen installs the fail-open table, and returns [Status.FailOpen] and
+// [Status.FailOpenErr].
 func (m *Manager) syncFailOpen(c Config) (covered []netip.Addr, err error) {
 	err = m.inspect(c)
 	if err == nil {
@@ -152,8 +153,9 @@ func (m *Manager) removeListener() error {
 
 // Remove deletes both tables if they exist. It fails while a Manager owns the listener table.
 //
-// It keeps the fail-open table, and returns true, if that has taken over an address which NodeLocal DNSCache
-// has left behind. NodeLocal's interface and NOTRACK rules would otherwise swallow the queries to it.
+// It keeps the fail-open table, and returns true, if that has taken over an address which NodeLocal
+// DNSCache has left behind. NodeLocal's interface and NOTRACK rules would otherwise swallow the
+// queries to it.
 func Remove() (keptFailOpen bool, err error) {
 	addrs, err := InterfaceAddrs(NodeLocalInterface)
 	if err != nil {

@@ -73,8 +73,8 @@ func LocalInterface(a netip.Addr) (name string, err error) {
 	return link.Attrs().Name, nil
 }
 
-// InterfaceAddrs returns the addresses of an interface, apart from IPv6 link-local ones, or nil if it
-// does not exist. An error is transient.
+// InterfaceAddrs returns the addresses of an interface, apart from IPv6 link-local ones, or nil if
+// it does not exist. An error is transient.
 func InterfaceAddrs(name string) (addrs []netip.Addr, err error) {
 	link, err := netlink.LinkByName(name)
 	if _, missing := errors.AsType[netlink.LinkNotFoundError](err); missing {

@@ -67,11 +67,13 @@ func (r redirector) podsChain(enabled bool, uplinks []uplink) chain {
 	return c
 }
 
-// openConnectionRules keep a TCP connection on the path of its SYN. Only UDP queries and SYNs get past them.
+// openConnectionRules keep a TCP connection on the path of its SYN. Only UDP queries and SYNs get
+// past them.
 func (r redirector) openConnectionRules() []rule {
 	return []rule{
 		join(notSYN(), r.connections.contains(), whileAlive(), jump(r.redirectName())),
-		// The daemon hangs. Without a reset, the kernel would acknowledge queries that are never read.
+		// The daemon hangs. Without a reset, the kernel would acknowledge queries that are never
+		// read.
 		join(notSYN(), r.connections.contains(), reset()),
 		// The connection is to kube-dns.
 		join(notSYN(), ret()),

@@ -108,8 +108,8 @@ func (a addrField) is(addr netip.Addr) rule {
 	return rule{text: fmt.Sprintf("%s %s %v", f.name, a, addr), family: f.number}.then(a.load(f), equal(addr.AsSlice()))
 }
 
-// mayBe is a cheap precondition of [addrField.is]. It compares only the first four bytes and ignores the
-// IP family, so it also matches some other packets.
+// mayBe is a cheap precondition of [addrField.is]. It compares only the first four bytes and
+// ignores the IP family, so it also matches some other packets.
 func (a addrField) mayBe(addr netip.Addr) rule {
 	load := a.load(familyOf(addr))
 	load.Len = 4

@@ -44,11 +44,12 @@ func baseChain(name, kind string, hook uint32, priority int32, rules ...rule) ch
 
 func (c *chain) add(parts ...rule) { c.rules = append(c.rules, join(parts...)) }
 
-// addPrefiltered adds a base chain, and moves its rules to a chain with the suffix "_dns". Only packets that
-// match one of the prefilters get there, so these must cover every packet that a rule would change or drop.
+// addPrefiltered adds a base chain, and moves its rules to a chain with the suffix "_dns". Only
+// packets that match one of the prefilters get there, so these must cover every packet that a rule
+// would change or drop.
 //
-// All other traffic pays only for the prefilters. The cheapest compare up to four bytes of a header,
-// which the kernel does inline (nft_do_chain in net/netfilter/nf_tables_core.c).
+// All other traffic pays only for the prefilters. The cheapest compare up to four bytes of a
+// header, which the kernel does inline (nft_do_chain in net/netfilter/nf_tables_core.c).
 func (t *table) addPrefiltered(base chain, prefilters ...rule) {
 	body := chain{name: base.name + "_dns", rules: base.rules}
 	base.rules = nil

@@ -36,7 +36,8 @@ func withDO(m *dns.Msg) *dns.Msg {
 	return m
 }
 
-// immediateResult returns the rcode of the immediate response to m, or else what happens to the query.
+// immediateResult returns the rcode of the immediate response to m, or else what happens to the
+// query.
 func (c *client) immediateResult(m *dns.Msg) string {
 	req := c.Request
 	req.Msg, _ = m.Pack()
@@ -91,7 +92,8 @@ func TestCompanionQuestions(t *testing.T) {
 	}
 }
 
-// A pod without a lease gets the cached address of a name that has its own servers, but may not ask them.
+// A pod without a lease gets the cached address of a name that has its own servers, but may not ask
+// them.
 func TestNegativeAAAAWithoutLease(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f, c := afterLookupsForA(t)

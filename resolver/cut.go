@@ -8,9 +8,9 @@ import (
 	"github.com/dnsguard/dnsguard/resolver/upstream"
 )
 
-// An NXDOMAIN cut is an ancestor whose NXDOMAIN also denies the names below it (RFC 8020). Most search
-// steps lie below a few cuts: one upstream query for com.cluster.local answers example.com.cluster.local
-// and all names like it.
+// An NXDOMAIN cut is an ancestor whose NXDOMAIN also denies the names below it (RFC 8020). Most
+// search steps lie below a few cuts: one upstream query for com.cluster.local answers
+// example.com.cluster.local and all names like it.
 
 // belowCut is the name to answer once its NXDOMAIN cut has been resolved.
 type belowCut struct {
@@ -65,8 +65,8 @@ func (r *Resolver) lookupCut(s *Settings, q *query, now time.Duration) (state, o
 		return stateMiss, outcome{} // the cut has just failed
 	}
 
-	// If the cut's flight is slow, its waiters can only get the cut's stale answer. Where there is none,
-	// a name that has its own is better off with its own flight.
+	// If the cut's flight is slow, its waiters can only get the cut's stale answer. Where there is
+	// none, a name that has its own is better off with its own flight.
 	if hasExpired {
 		if s.Forwarder.Down(name) {
 			return stateMiss, outcome{} // there will be no flight, and its own answer is the cheaper one
@@ -96,8 +96,8 @@ func (r *Resolver) leaveCut(s *Settings, q *query, cut outcome, now time.Duratio
 	}
 }
 
-// applyCut derives the answer for q's target from the answer for its cut. Unless that is NXDOMAIN, the
-// target has to be forwarded itself.
+// applyCut derives the answer for q's target from the answer for its cut. Unless that is NXDOMAIN,
+// the target has to be forwarded itself.
 func (r *Resolver) applyCut(s *Settings, q *query, cut outcome, rcode uint16, now time.Duration) (state, outcome) {
 	if !deniesName(cut.entry) || cut.truncation != complete {
 		return stateMiss, outcome{}
@@ -109,8 +109,9 @@ func (r *Resolver) applyCut(s *Settings, q *query, cut outcome, rcode uint16, no
 	return stateExpand, outcome{entry: e, source: cut.source}
 }
 
-// storeBelow returns the entry for q's target that follows from the NXDOMAIN for its cut. It is cached
-// like a response, unless the cut is not cached, an invalidation is running, or q is CacheOnly.
+// storeBelow returns the entry for q's target that follows from the NXDOMAIN for its cut. It is
+// cached like a response, unless the cut is not cached, an invalidation is running, or q is
+// CacheOnly.
 func (r *Resolver) storeBelow(s *Settings, q *query, cut cache.Entry, rcode uint16, now time.Duration) cache.Entry {
 	t := &q.target
 	limits := s.CachePolicy.TTL(t.Name)

@@ -276,7 +276,8 @@ func TestExplainShowsTheCut(t *testing.T) {
 	})
 }
 
-// In an outage no answer is fresh, so the search steps that the kernel normally answers reach the Resolver.
+// In an outage no answer is fresh, so the search steps that the kernel normally answers reach the
+// Resolver.
 func BenchmarkSearchStep(b *testing.B) {
 	f := &fakeForwarder{answer: zone{}.answer(b)}
 	r := newTestResolver(b, f, withCuts)

@@ -151,7 +151,8 @@ func TestStaleAnswerAfterFailover(t *testing.T) {
 	})
 }
 
-// A search step's error lets glibc go on to a cached name. A pod that may be denied cannot have the step forwarded.
+// A search step's error lets glibc go on to a cached name. A pod that may be denied cannot have the
+// step forwarded.
 func TestLastErrorOfDirectName(t *testing.T) {
 	for serviceDown, want := range map[bool]string{true: "SERVFAIL", false: "reinject cache_only"} {
 		synctest.Test(t, func(t *testing.T) {
@@ -171,7 +172,8 @@ func TestLastErrorOfDirectName(t *testing.T) {
 	}
 }
 
-// A host-network client has cached the failure. CoreDNS may still reach the resolver, so a pod must not inherit it.
+// A host-network client has cached the failure. CoreDNS may still reach the resolver, so a pod must
+// not inherit it.
 func TestTimeoutOfDirectNameIsReinjected(t *testing.T) {
 	const name = "a.direct.example."
 	for serviceDown, want := range map[bool]string{false: "reinject upstream_unusable", true: "SERVFAIL"} {

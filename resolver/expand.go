@@ -91,7 +91,8 @@ func (s *Settings) expansions(t *target, e cache.Entry) [][]byte {
 	return s.Search.Clients[t.Client].Expansions(t.Name)
 }
 
-// continueExpansion takes the answer for the current name, and either sets the next target or ends the query.
+// continueExpansion takes the answer for the current name, and either sets the next target or ends
+// the query.
 func (q *query) continueExpansion(answer outcome, now time.Duration) (state, outcome) {
 	x := q.expansion
 	x.ttl = min(x.ttl, stepTTL(answer, now))

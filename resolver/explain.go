@@ -231,7 +231,8 @@ func hasData(m *dns.Msg, qtype uint16) bool {
 	return slices.ContainsFunc(m.Answer, func(rr dns.RR) bool { return rr.Header().Rrtype == qtype })
 }
 
-// isCached reports whether the cache has a response for t, or NXDOMAIN for its cut, which may be nil.
+// isCached reports whether the cache has a response for t, or NXDOMAIN for its cut, which may be
+// nil.
 func (r *Resolver) isCached(t *target, cut []byte) bool {
 	now := r.cache.Now()
 	if _, kind := r.cache.Peek(t.key, now); kind != cache.Miss {
@@ -257,7 +258,8 @@ func (r *Resolver) remainingTTL(t *target) time.Duration {
 	return max(0, e.TTL(now))
 }
 
-// explainQuery resolves q for the client, without counting it. It uses TCP, to get the whole answer.
+// explainQuery resolves q for the client, without counting it. It uses TCP, to get the whole
+// answer.
 func (r *Resolver) explainQuery(ctx context.Context, q upstream.Query) (*dns.Msg, Source, error) {
 	results := make(chan Result, 1)
 	respond := ResponderFunc(func(res Result) bool {

@@ -19,7 +19,8 @@ func (s *Settings) isExternal(name []byte) bool {
 }
 
 // hidesFailure reports whether an alias has lost its cached records only because CoreDNS could not
-// resolve its target. CoreDNS returns NOERROR then, so hidesFailure asks the upstream for the target.
+// resolve its target. CoreDNS returns NOERROR then, so hidesFailure asks the upstream for the
+// target.
 func (r *Resolver) hidesFailure(f *flight, resp upstream.Response) bool {
 	if resp.Rcode != dns.RcodeSuccess || resp.Positive || resp.Truncated {
 		return false
@@ -44,9 +45,10 @@ func (r *Resolver) hidesFailure(f *flight, resp upstream.Response) bool {
 	return !negative && !blocked
 }
 
-// mayHideFailure reports whether e, an expired answer for t, is NODATA for an alias that has no known address
-// in either IP family. CoreDNS may only have failed to resolve the target, so such an answer counts as SERVFAIL.
-// Beside an address in the other family NODATA is served, because getaddrinfo needs both responses.
+// mayHideFailure reports whether e, an expired answer for t, is NODATA for an alias that has no
+// known address in either IP family. CoreDNS may only have failed to resolve the target, so such an
+// answer counts as SERVFAIL. Beside an address in the other family NODATA is served, because
+// getaddrinfo needs both responses.
 func (r *Resolver) mayHideFailure(s *Settings, t *target, e cache.Entry, now time.Duration) bool {
 	if e.Kind() != cache.Negative || e.Rcode() != dns.RcodeSuccess {
 		return false
@@ -64,9 +66,9 @@ func (r *Resolver) hasRecords(t *target, qtype uint16, now time.Duration) bool {
 	return recent.entry.Kind() == cache.Positive || old.Kind() == cache.Positive
 }
 
-// unresolvedTarget returns the last known name of an alias whose response has no data, or name itself
-// if nothing is left to resolve. The file and template plugins return the CNAME records that they have.
-// The kubernetes plugin omits that of an ExternalName Service, so the watch supplies it.
+// unresolvedTarget returns the last known name of an alias whose response has no data, or name
+// itself if nothing is left to resolve. The file and template plugins return the CNAME records that
+// they have. The kubernetes plugin omits that of an ExternalName Service, so the watch supplies it.
 func (s *Settings) unresolvedTarget(name []byte, resp upstream.Response) []byte {
 	_ = resp.Decode(func(m *dns.Msg) { // handleResponse reports an invalid response
 		if end := cache.DanglingTarget(m); end != nil {

@@ -111,7 +111,8 @@ func TestChainLosesItsAddresses(t *testing.T) {
 	}
 }
 
-// CoreDNS's NODATA for an alias may stand for a failure of its resolver, which must not return in an outage.
+// CoreDNS's NODATA for an alias may stand for a failure of its resolver, which must not return in
+// an outage.
 func TestStaleNoDataOfAlias(t *testing.T) {
 	for name, tt := range map[string]struct {
 		name       string

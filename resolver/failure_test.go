@@ -337,7 +337,8 @@ func TestResponsesThatAreNotCached(t *testing.T) {
 	}
 }
 
-// After a failed refresh, the stale timer is shorter than the time that CoreDNS may need for 64 KiB.
+// After a failed refresh, the stale timer is shorter than the time that CoreDNS may need for
+// 64 KiB.
 func TestOversizedResponseRemovesTheAnswer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const name = "a.example."

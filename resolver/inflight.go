@@ -37,10 +37,10 @@ type flightKey struct {
 
 func (t *target) flightKey() flightKey { return flightKey{key: string(t.key), tcp: t.TCP} }
 
-// invalidation is a call to Invalidate, in a list from older to newer. A response must not be cached if a
-// name in its CNAME chain was invalidated during the flight. Those names are known only at the end, so
-// the flight then goes through the calls made since it started. The list has no head: an element becomes
-// garbage when all older flights have ended.
+// invalidation is a call to Invalidate, in a list from older to newer. A response must not be
+// cached if a name in its CNAME chain was invalidated during the flight. Those names are known only
+// at the end, so the flight then goes through the calls made since it started. The list has no
+// head: an element becomes garbage when all older flights have ended.
 type invalidation struct {
 	match func(name string) bool
 	next  *invalidation
@@ -206,8 +206,9 @@ func (t *flightTable) earlyWaiters(f *flight) (responders []Responder, running b
 	return responders, running
 }
 
-// answeredElsewhere reports whether all of f's waiters have had a response from kube-dns after an early
-// reinjection. It is false for a flight without waiters, which is needed to refresh the cache.
+// answeredElsewhere reports whether all of f's waiters have had a response from kube-dns after an
+// early reinjection. It is false for a flight without waiters, which is needed to refresh the
+// cache.
 func (t *flightTable) answeredElsewhere(f *flight) bool {
 	var checks []func() bool // they take the datapath's locks, so they run without ours
 	t.mu.Lock()

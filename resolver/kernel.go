@@ -11,15 +11,15 @@ import (
 // KernelCache is a cache in front of the Resolver that answers class IN queries without DO or CD.
 // Names are lowercased and in wire form. Its methods must not call the Resolver.
 //
-// It is offered an answer only once the question has recurred. Many names are queried just once, and
-// a copy in the kernel takes several times the memory of the Resolver's own.
+// It is offered an answer only once the question has recurred. Many names are queried just once,
+// and a copy in the kernel takes several times the memory of the Resolver's own.
 type KernelCache interface {
 	// Put offers a fresh entry that must not be served for longer than e.TTL(now). It is called
 	// concurrently: when a reinjectable query hits an answer in the Resolver, and when an answer
 	// replaces a fresh or stale one. It must not retain name.
 	Put(name []byte, qtype uint16, e cache.Entry, now time.Duration)
-	// PutStale is like Put for an expired entry that a reinjectable query has got in an outage. It must
-	// be served as with [cache.ReplyOptions.Stale], and for no longer than lifetime.
+	// PutStale is like Put for an expired entry that a reinjectable query has got in an outage. It
+	// must be served as with [cache.ReplyOptions.Stale], and for no longer than lifetime.
 	PutStale(name []byte, qtype uint16, e cache.Entry, lifetime time.Duration)
 	// Invalidate removes the matching names. It never runs concurrently with Put or PutStale.
 	Invalidate(match func(name string) bool)
@@ -58,13 +58,13 @@ func (r *Resolver) fillKernel(t *target, now time.Duration) {
 	}
 }
 
-// kernelStaleTime is how long the kernel repeats a stale answer, and therefore by how much that can outlast
-// an outage. Without the repetition the daemon would have to answer every query of the node in an outage,
-// which takes far more CPU than it has on an ordinary day.
+// kernelStaleTime is how long the kernel repeats a stale answer, and therefore by how much that can
+// outlast an outage. Without the repetition the daemon would have to answer every query of the node
+// in an outage, which takes far more CPU than it has on an ordinary day.
 const kernelStaleTime = time.Second
 
-// repeatInKernel offers the expired entry with which q is about to be answered, if the kernel's clients
-// would all get it for the time being.
+// repeatInKernel offers the expired entry with which q is about to be answered, if the kernel's
+// clients would all get it for the time being.
 func (r *Resolver) repeatInKernel(s *Settings, q *query, now time.Duration) {
 	t := &q.target
 	leased := q.Reinject != ReinjectNever && !q.CacheOnly

@@ -16,8 +16,9 @@ type outcome struct {
 	truncation truncation
 	expanded   bool // entry is for a name from the search list, so the reply needs a CNAME
 
-	// reason, in a final outcome, has the query reinjected instead of answered. A failure has one before that
-	// if the Resolver itself declined the query, and stateFailed decides whether it stays.
+	// reason, in a final outcome, has the query reinjected instead of answered. A failure has one
+	// before that if the Resolver itself declined the query, and stateFailed decides whether it
+	// stays.
 	reason Reason
 }
 
@@ -43,8 +44,8 @@ func truncationOf(resp upstream.Response) truncation {
 
 func (o *outcome) failed() bool { return !present(o.entry) }
 
-// upstreamAnswer returns the outcome for a response that has just been packed. A zero entry means that
-// the cache rejected the response.
+// upstreamAnswer returns the outcome for a response that has just been packed. A zero entry means
+// that the cache rejected the response.
 func upstreamAnswer(e cache.Entry) outcome {
 	if !present(e) {
 		return upstreamFailure(servFail(dnswire.EDEInvalidData, "upstream: invalid response"))
@@ -56,8 +57,8 @@ func upstreamFailure(f cache.Failure) outcome {
 	return outcome{failure: f, source: SourceUpstream}
 }
 
-// declined returns the failure of a query that the Resolver itself does not forward, or stops waiting
-// for. Its rcode is SERVFAIL because musl ignores REFUSED and waits for its 5 s timeout.
+// declined returns the failure of a query that the Resolver itself does not forward, or stops
+// waiting for. Its rcode is SERVFAIL because musl ignores REFUSED and waits for its 5 s timeout.
 func declined(reason Reason, text string) outcome {
 	return outcome{failure: servFail(dnswire.EDEOther, text), source: SourceLocal, reason: reason}
 }
@@ -70,14 +71,15 @@ func servFail(ede uint16, text string) cache.Failure {
 	return cache.Failure{Rcode: dnswire.RcodeServFail, EDE: ede, Text: text}
 }
 
-// noResponse reports whether a failure is a timeout, a network error or a malformed response, rather than
-// an error that the upstream sent. The client's path to kube-dns may work where the node's does not.
+// noResponse reports whether a failure is a timeout, a network error or a malformed response,
+// rather than an error that the upstream sent. The client's path to kube-dns may work where the
+// node's does not.
 func noResponse(f cache.Failure) bool {
 	return f.EDE == dnswire.EDENoReachable || f.EDE == dnswire.EDENetworkError || f.EDE == dnswire.EDEInvalidData
 }
 
-// refusesName reports whether a failure means that the upstream will not answer the question, rather than
-// that it cannot.
+// refusesName reports whether a failure means that the upstream will not answer the question,
+// rather than that it cannot.
 func refusesName(f cache.Failure) bool {
 	return f.Rcode == dnswire.RcodeRefused || dnswire.IsBlock(f.EDE)
 }
@@ -85,8 +87,8 @@ func refusesName(f cache.Failure) bool {
 // present reports whether e is not the zero Entry.
 func present(e cache.Entry) bool { return e.Kind() != cache.Miss }
 
-// deniesName reports whether e says that its own name does not exist. After a CNAME, NXDOMAIN refers to
-// the CNAME's target instead (RFC 6604).
+// deniesName reports whether e says that its own name does not exist. After a CNAME, NXDOMAIN
+// refers to the CNAME's target instead (RFC 6604).
 func deniesName(e cache.Entry) bool {
 	return e.Rcode() == dnswire.RcodeNXDomain && e.Answers() == 0
 }

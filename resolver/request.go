@@ -25,32 +25,34 @@ type Request struct {
 	Transport Transport
 	// Keepalive is the idle timeout reported to TCP clients that request it (RFC 7828).
 	Keepalive time.Duration
-	// CacheOnly forbids upstream queries on the client's behalf, including prefetch, and new cache entries.
-	// Fresh and stale answers, including those that follow from the Services, are still served.
+	// CacheOnly forbids upstream queries on the client's behalf, including prefetch, and new cache
+	// entries. Fresh and stale answers, including those that follow from the Services, are still
+	// served.
 	CacheOnly bool
-	// Recheck, if not nil, is called before a query fails because of CacheOnly. It must not block, and
-	// must call done once, after about a second at most. If the client is allowed, the query is forwarded.
+	// Recheck, if not nil, is called before a query fails because of CacheOnly. It must not block,
+	// and must call done once, after about a second at most. If the client is allowed, the query is
+	// forwarded.
 	Recheck func(done func(allowed bool))
 	// Reinject says when the caller prefers sending the query on to kube-dns to an error.
 	Reinject ReinjectPolicy
 	// Held is how long the caller has already held the query. It counts against [ReinjectAfter].
 	Held time.Duration
-	// Answered, if not nil, reports whether kube-dns has responded to the query since it was reinjected
-	// early. It must not block, and may be called after the query has ended.
+	// Answered, if not nil, reports whether kube-dns has responded to the query since it was
+	// reinjected early. It must not block, and may be called after the query has ended.
 	Answered func() bool
 	// Defer is called once, before Resolve returns, if and only if the result is Pending.
 	// This lets callers copy their buffers for misses only. It must not call the Resolver.
 	Defer func() Responder
 }
 
-// ReinjectAfter is how long a reinjectable query may be pending before it is also sent to kube-dns. It
-// is above the latency of most external names, and leaves a margin to the 0.5 s by which a lookup may
-// be later than without dnsguard. See docs/design/early-reinjection.md.
+// ReinjectAfter is how long a reinjectable query may be pending before it is also sent to kube-dns.
+// It is above the latency of most external names, and leaves a margin to the 0.5 s by which a
+// lookup may be later than without dnsguard. See docs/design/early-reinjection.md.
 const ReinjectAfter = 300 * time.Millisecond
 
-// ReinjectPolicy selects the failures that may end with the action Reinject; a stale answer is usually
-// preferred. Unless [Forwarder.ServiceAgrees], a name is reinjected only while its own servers are
-// down, with CacheOnly, or if the Resolver itself declines it.
+// ReinjectPolicy selects the failures that may end with the action Reinject; a stale answer is
+// usually preferred. Unless [Forwarder.ServiceAgrees], a name is reinjected only while its own
+// servers are down, with CacheOnly, or if the Resolver itself declines it.
 type ReinjectPolicy uint8
 
 // The policies. Each includes the previous one.
@@ -64,9 +66,9 @@ const (
 type Responder interface {
 	// Respond is called exactly once with the action Reply or Reinject, from another goroutine and
 	// possibly before Resolve has returned. Calls with ReinjectEarly may precede or race with that
-	// one, and may repeat: the Responder must reinject a query only once. It must not block or retain
-	// res.Msg. It reports whether the reply was the first response that the client was sent; any other is
-	// not observed.
+	// one, and may repeat: the Responder must reinject a query only once. It must not block or
+	// retain res.Msg. It reports whether the reply was the first response that the client was sent;
+	// any other is not observed.
 	Respond(res Result) (first bool)
 }
 

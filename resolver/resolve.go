@@ -46,9 +46,9 @@ func (r *Resolver) start(q *query, buf []byte) Result {
 	return r.immediateResult(q, &o, buf)
 }
 
-// Rejects reports whether [Resolver.Resolve] would answer msg with FORMERR, NOTIMP or BADVERS of its own,
-// because the query is malformed or unsupported. CoreDNS answers many such queries, so a caller that can
-// reinject msg should do that instead.
+// Rejects reports whether [Resolver.Resolve] would answer msg with FORMERR, NOTIMP or BADVERS of
+// its own, because the query is malformed or unsupported. CoreDNS answers many such queries, so a
+// caller that can reinject msg should do that instead.
 func Rejects(msg []byte) bool {
 	var h dnswire.Query
 	verdict := dnswire.ParseQuery(msg, &h)
@@ -81,8 +81,8 @@ func (r *Resolver) immediateResult(q *query, o *outcome, buf []byte) Result {
 	return res
 }
 
-// resume continues waiting queries, which the caller must own, in the state next and with the outcome o.
-// Each either ends with a call to its Responder or waits again.
+// resume continues waiting queries, which the caller must own, in the state next and with the
+// outcome o. Each either ends with a call to its Responder or waits again.
 func (r *Resolver) resume(waiters []*query, next state, o outcome) {
 	var buf []byte
 	for _, q := range waiters {

@@ -14,8 +14,8 @@ import (
 	"github.com/dnsguard/dnsguard/resolver/cache"
 )
 
-// suspendScan starts an invalidation and blocks it at the first name that it examines. finish lets it
-// continue, and waits for it. The caller is in a synctest bubble, and has no query in flight.
+// suspendScan starts an invalidation and blocks it at the first name that it examines. finish lets
+// it continue, and waits for it. The caller is in a synctest bubble, and has no query in flight.
 func suspendScan(r *Resolver, match func(name string) bool) (finish func()) {
 	resume := make(chan struct{})
 	var scan sync.WaitGroup

@@ -28,9 +28,10 @@ const (
 
 	// stateDone means that the outcome is final.
 	stateDone
-	// stateWaiting means that the query waits for a flight or for [Request.Recheck]. It now belongs to the
-	// goroutine that will resume it, which may already be running, so the caller must not touch it again.
-	// Queries are resumed by their flight, its timers, resumeWithAccess, FailPending and ReinjectPending.
+	// stateWaiting means that the query waits for a flight or for [Request.Recheck]. It now belongs
+	// to the goroutine that will resume it, which may already be running, so the caller must not
+	// touch it again. Queries are resumed by their flight, its timers, resumeWithAccess,
+	// FailPending and ReinjectPending.
 	stateWaiting
 )
 
@@ -72,7 +73,8 @@ func (r *Resolver) lookupCache(s *Settings, q *query, now time.Duration) (state,
 	case cache.Miss: // also if the answer has merely expired
 		return stateCut, outcome{}
 	case cache.Failed, cache.Stale:
-		// The name failed within the last seconds, and is not retried yet (RFC 9520, RFC 8767 section 5).
+		// The name failed within the last seconds, and is not retried yet (RFC 9520, RFC 8767
+		// section 5).
 		failure, applies := r.cachedFailure(s, q, now)
 		if !applies {
 			return stateCut, outcome{}
@@ -83,7 +85,8 @@ func (r *Resolver) lookupCache(s *Settings, q *query, now time.Duration) (state,
 	if !q.CacheOnly && e.PrefetchDue(now) {
 		r.prefetch(s, &q.target, now)
 	}
-	// Only the datapath's queries can be reinjected, and the kernel would have answered if it had the entry.
+	// Only the datapath's queries can be reinjected, and the kernel would have answered if it had
+	// the entry.
 	if q.Reinject != ReinjectNever {
 		r.fillKernel(&q.target, now)
 	}

@@ -1,7 +1,7 @@
 //go:build linux
 
-// Command api measures what dnsguard costs a real kube-apiserver in a large cluster, and rewrites the
-// figures in docs/guide/large-clusters.md. Run it as root from the top of the repository:
+// Command api measures what dnsguard costs a real kube-apiserver in a large cluster, and rewrites
+// the figures in docs/guide/large-clusters.md. Run it as root from the top of the repository:
 //
 //	make bench-api
 //

@@ -101,15 +101,15 @@ func measure(ctx context.Context, programs *kubelab.Programs) (r results, err er
 	return r, err
 }
 
-// measureRestart restarts the API server. The nodes reconnect only when it has finished starting, and
-// one mode at a time, so that its CPU time can be attributed.
+// measureRestart restarts the API server. The nodes reconnect only when it has finished starting,
+// and one mode at a time, so that its CPU time can be attributed.
 func measureRestart(ctx context.Context, c *kubelab.Cluster, all group, modes []mode) error {
 	progress("restarting the API server")
 	for _, n := range all {
 		n.disconnect()
 	}
-	// After a write, the nodes' resource versions are too old for the restarted server, and they must
-	// list again. A real cluster always has writes.
+	// After a write, the nodes' resource versions are too old for the restarted server, and they
+	// must list again. A real cluster always has writes.
 	if _, err := c.Kubectl(ctx, "create", "configmap", "last-write"); err != nil {
 		return err
 	}
@@ -209,11 +209,11 @@ func (m mode) measureRecovery(ctx context.Context, c *kubelab.Cluster) error {
 	})
 }
 
-// meter returns a node's share of the lists that trigger causes. It measures for at least minimum, and
-// until trigger has returned and the lists have ended.
+// meter returns a node's share of the lists that trigger causes. It measures for at least minimum,
+// and until trigger has returned and the lists have ended.
 //
-// Only the CPU time of samples with list traffic counts. Over a minute, the server's background work
-// would be as large as the lists, and it varies too much to be subtracted.
+// Only the CPU time of samples with list traffic counts. Over a minute, the server's background
+// work would be as large as the lists, and it varies too much to be subtracted.
 func (m mode) meter(
 	ctx context.Context, c *kubelab.Cluster, minimum time.Duration, trigger func() error,
 ) (cost, error) {

@@ -55,8 +55,8 @@ func parseDNSLoad(report string) (dnsLoad, error) {
 	return dnsLoad{uncached: rate(m[1]), cached: rate(m[2]), probes: rate(m[4])}, nil
 }
 
-// startCPU returns the API server's CPU time for a start, with or without gzip, whichever is longer. So the
-// advice for rollouts also holds before Kubernetes 1.37.
+// startCPU returns the API server's CPU time for a start, with or without gzip, whichever is
+// longer. So the advice for rollouts also holds before Kubernetes 1.37.
 func (m modeResult) startCPU() time.Duration { return max(m.start.cpu, m.plainStart.cpu) }
 
 // maxUnavailable returns the largest batch of pods whose starts stay within rolloutCores.

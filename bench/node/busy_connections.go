@@ -19,8 +19,9 @@ const (
 // listeningCost is the row of that table which README.md shows.
 func listeningCost() row { return row{label: addedCost + whileListening} }
 
-// measureConnections measures what a cache adds to the first packet of a flow that is not DNS. While the guard
-// listens, the kernel builds a conntrack event for each, even if the guard's socket filter then discards it.
+// measureConnections measures what a cache adds to the first packet of a flow that is not DNS.
+// While the guard listens, the kernel builds a conntrack event for each, even if the guard's socket
+// filter then discards it.
 func measureConnections(ctx context.Context, o options) (string, error) {
 	setups := []busySetup{
 		{title: "no cache", variant: noCache, pods: 1},
@@ -68,7 +69,8 @@ func measureConnections(ctx context.Context, o options) (string, error) {
 	return markdownTable(columns), nil
 }
 
-// prepareForConnections starts dnsguard, or gives the node what its variant adds to a packet's path.
+// prepareForConnections starts dnsguard, or gives the node what its variant adds to a packet's
+// path.
 func (n *busyNode) prepareForConnections(ctx context.Context) error {
 	if n.variant == dnsguard {
 		return startDaemon(ctx, n)
@@ -82,8 +84,8 @@ func (n *busyNode) prepareForConnections(ctx context.Context) error {
 	return n.Node.Sysctl("net.netfilter.nf_conntrack_events", "0")
 }
 
-// timeConnections times new flows to address, which the gateway drops. The last node runs dnsguard, whose guard
-// must be listening throughout, or else resting.
+// timeConnections times new flows to address, which the gateway drops. The last node runs dnsguard,
+// whose guard must be listening throughout, or else resting.
 func timeConnections(ctx context.Context, nodes []*node, address net.IP, listening bool) ([][]cost, error) {
 	guarded := nodes[len(nodes)-1]
 	checkGuard := func() error {

@@ -12,11 +12,12 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// threadsReleased is somewhat more than the time for which the daemon keeps its second thread after a dump.
+// threadsReleased is somewhat more than the time for which the daemon keeps its second thread after
+// a dump.
 const threadsReleased = 11 * time.Second
 
-// measureMisses measures how much a sweep of a large table delays cache misses. The control is a daemon that has no
-// second thread.
+// measureMisses measures how much a sweep of a large table delays cache misses. The control is a
+// daemon that has no second thread.
 func measureMisses(ctx context.Context, o options) (string, error) {
 	heading := withCommas(largeTable, 0) + " entries: cache misses, 90th percentile (ms)"
 	columns := [][]string{{heading, "Before a sweep", "During a sweep"}}
@@ -68,8 +69,8 @@ func timeMisses(ctx context.Context, o options, threads string) (before, during 
 	return before, during, nil
 }
 
-// sweepAfterRest removes a DNS pod once the daemon is back to one thread. It returns the time that the sweep took to
-// find the pod's flows.
+// sweepAfterRest removes a DNS pod once the daemon is back to one thread. It returns the time that
+// the sweep took to find the pod's flows.
 func (n *busyNode) sweepAfterRest(ctx context.Context) (span, error) {
 	if err := n.setEndpoints(n.staying, n.leaving); err != nil {
 		return span{}, err

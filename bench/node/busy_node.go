@@ -120,7 +120,8 @@ func (n *busyNode) publish() error {
 	return n.API.SetObjects(manifests...)
 }
 
-// startDaemon starts the daemon and waits until it is idle, which means that its first sweep is over.
+// startDaemon starts the daemon and waits until it is idle, which means that its first sweep is
+// over.
 func startDaemon(ctx context.Context, n *busyNode) error {
 	if err := n.startCache(ctx); err != nil {
 		return err

@@ -19,7 +19,8 @@ import (
 
 const (
 	manyPods = 250
-	// replacedPods is how many of those pods are replaced, replaceInterval apart. They make no lookups.
+	// replacedPods is how many of those pods are replaced, replaceInterval apart. They make no
+	// lookups.
 	replacedPods    = 20
 	replaceInterval = 200 * time.Millisecond
 	scrapes         = 10

@@ -198,7 +198,8 @@ func (n *busyNode) timeList(ctx context.Context) (elapsed, cpu time.Duration, er
 	return time.Since(start), cmd.ProcessState.UserTime() + cmd.ProcessState.SystemTime(), nil
 }
 
-// pinFlows creates flows to the DNS pod that will leave, from port and the following ones, and in both IP families.
+// pinFlows creates flows to the DNS pod that will leave, from port and the following ones, and in
+// both IP families.
 func (n *busyNode) pinFlows(port int) error {
 	if err := n.DNS.SetEndpoints(testbed.Endpoints(n.leaving)...); err != nil {
 		return err
@@ -213,8 +214,8 @@ func (n *busyNode) pinFlows(port int) error {
 	return nil
 }
 
-// pinAssuredFlows is like pinFlows from firstPort, but uses the flows again after the 2 s from which the kernel
-// marks them as assured.
+// pinAssuredFlows is like pinFlows from firstPort, but uses the flows again after the 2 s from
+// which the kernel marks them as assured.
 func (n *busyNode) pinAssuredFlows(ctx context.Context) error {
 	if err := n.pinFlows(firstPort); err != nil {
 		return err

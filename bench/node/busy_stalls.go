@@ -97,8 +97,8 @@ func stallColumn(heading string, records []activityRecord, delays []span) []stri
 	})
 }
 
-// measureStalls counts how often the kernel blocks a CPU. The node makes no lookups: their conntrack
-// entries would interrupt a dump that scans for them, and so hide its worst case.
+// measureStalls counts how often the kernel blocks a CPU. The node makes no lookups: their
+// conntrack entries would interrupt a dump that scans for them, and so hide its worst case.
 func measureStalls(ctx context.Context, o options) (string, error) {
 	const pods = 10
 	activities := []activity{

@@ -8,7 +8,8 @@ import (
 	"strings"
 )
 
-// Dimensions of the chart, in pixels. It has two panels in a row, and is as wide as GitHub's README.
+// Dimensions of the chart, in pixels. It has two panels in a row, and is as wide as GitHub's
+// README.
 const (
 	panelWidth  = 405
 	panelHeight = 156
@@ -20,7 +21,8 @@ const (
 	lineHeight  = 22
 )
 
-// The chart has its own background, because a page's theme can differ from the one that the browser reports.
+// The chart has its own background, because a page's theme can differ from the one that the browser
+// reports.
 const chartStyle = "<style>\n" +
 	"text { font: 14px system-ui, sans-serif; fill: #1f2328 }\n" +
 	".heading { font-size: 16px } .heading, text.dnsguard { font-weight: 600 } .unit { opacity: 0.7 }\n" +

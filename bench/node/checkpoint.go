@@ -15,7 +15,8 @@ const checkpointDir = ".cache/bench"
 
 // checkpoint is a directory with the figures of completed scenarios, so that one failure does not
 // cost a whole run. Its name is a hash of the durations, seeds and DaemonSet settings, and of the
-// benchmark, dnsguard and CoreDNS binaries. It does not cover the host: its kernel, load, glibc or unbound.
+// benchmark, dnsguard and CoreDNS binaries. It does not cover the host: its kernel, load, glibc or
+// unbound.
 type checkpoint string
 
 func openCheckpoint(parent string, o options) (checkpoint, error) {

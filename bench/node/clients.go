@@ -39,7 +39,8 @@ func (p *stubPool) put(s *testbed.Stub) {
 	p.idle = append(p.idle, s)
 }
 
-// resolve reports whether the lookup returned its address, and its latency without the start of a process.
+// resolve reports whether the lookup returned its address, and its latency without the start of a
+// process.
 func (p *stubPool) resolve(l lookup) (ok bool, latency time.Duration, err error) {
 	s, err := p.get()
 	if err != nil {

@@ -40,7 +40,8 @@ func (s span) overlapping(spans []span) (lengths []time.Duration) {
 }
 
 // reportWakeups sleeps for a millisecond at a time. For each late wake-up, it prints when it was
-// due and when it happened, in Unix nanoseconds. It first prints an empty span, to signal readiness.
+// due and when it happened, in Unix nanoseconds. It first prints an empty span, to signal
+// readiness.
 func reportWakeups() {
 	const period = time.Millisecond
 	last := time.Now()
@@ -55,9 +56,9 @@ func reportWakeups() {
 	}
 }
 
-// stallWatcher runs reportWakeups on every CPU with real-time priority, so that only the kernel or a
-// hypervisor can delay it. It uses processes, because goroutines would also wait for this program's
-// scheduler and garbage collector.
+// stallWatcher runs reportWakeups on every CPU with real-time priority, so that only the kernel or
+// a hypervisor can delay it. It uses processes, because goroutines would also wait for this
+// program's scheduler and garbage collector.
 type stallWatcher struct {
 	processes []*testbed.Process
 	outputs   []*testbed.LogBuffer

@@ -23,11 +23,13 @@ const (
 	slowLookup = 5 * time.Second
 	// abandonAfter ends a lookup during a fault. Over TCP, glibc would wait for minutes.
 	abandonAfter = 15 * time.Second
-	// endpointDelay is how long kubelet, the EndpointSlice controller and kube-proxy take to react to a crash.
+	// endpointDelay is how long kubelet, the EndpointSlice controller and kube-proxy take to react
+	// to a crash.
 	endpointDelay = 2 * time.Second
 )
 
-// How long kubelet leaves a cache down. The first two were measured with the real NodeLocal DNSCache.
+// How long kubelet leaves a cache down. The first two were measured with the real NodeLocal
+// DNSCache.
 const (
 	restartDelay = time.Second      // after a first crash; later ones back off from 10 s
 	peerHang     = 57 * time.Second // three failed liveness probes, and the grace period of 30 s
@@ -64,9 +66,10 @@ const silenceRules = `table inet silence {
 }
 `
 
-// silencePodsInTurn makes each CoreDNS pod unreachable for half of the measurement, as if its node had lost
-// power. A cache with a connection to one of them therefore cannot escape by luck. The pod remains an
-// endpoint, as it does for the node-monitor-grace-period: 40 s, or 50 s since Kubernetes 1.32.
+// silencePodsInTurn makes each CoreDNS pod unreachable for half of the measurement, as if its node
+// had lost power. A cache with a connection to one of them therefore cannot escape by luck. The pod
+// remains an endpoint, as it does for the node-monitor-grace-period: 40 s, or 50 s since Kubernetes
+// 1.32.
 func silencePodsInTurn(ctx context.Context, n *node) error {
 	first := n.coredns[0].Namespace
 	second := n.coredns[1].Namespace
@@ -100,8 +103,8 @@ func crashPods(ctx context.Context, n *node) error {
 	return errors.Join(n.DNS.SetEndpoints(), n.API.SetObjects(n.objects, n.DNS.Manifest()))
 }
 
-// replacePodsInOutage crashes both CoreDNS pods, and then moves every client to a new pod. No lookup may
-// be in progress.
+// replacePodsInOutage crashes both CoreDNS pods, and then moves every client to a new pod. No
+// lookup may be in progress.
 func replacePodsInOutage(ctx context.Context, n *node) error {
 	if err := crashPods(ctx, n); err != nil {
 		return err
@@ -128,7 +131,8 @@ func restartUnsynced(ctx context.Context, n *node) error {
 	return restarts.Wait()
 }
 
-// killCache ends the cache with SIGKILL, as the OOM killer does, and starts it again as kubelet would.
+// killCache ends the cache with SIGKILL, as the OOM killer does, and starts it again as kubelet
+// would.
 func killCache(ctx context.Context, n *node) error {
 	if n.variant == noCache {
 		return nil
@@ -140,7 +144,8 @@ func killCache(ctx context.Context, n *node) error {
 	return n.startCache(ctx)
 }
 
-// hangCache stops the cache with SIGSTOP until kubelet would replace it, or until the measurement ends.
+// hangCache stops the cache with SIGSTOP until kubelet would replace it, or until the measurement
+// ends.
 func hangCache(ctx context.Context, n *node) error {
 	if n.variant == noCache {
 		return nil

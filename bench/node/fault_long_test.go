@@ -29,7 +29,8 @@ func withDaemon(t *testing.T, o options) options {
 	return o
 }
 
-// TestKilled checks that the incident interrupts a cache, and that it is not reported as a failure of the run.
+// TestKilled checks that the incident interrupts a cache, and that it is not reported as a failure
+// of the run.
 func TestKilled(t *testing.T) {
 	o, s := withDaemon(t, shortOptions(t)), scenarioNamed(t, "killed")
 	testenv.RealTime(t)
@@ -42,7 +43,8 @@ func TestKilled(t *testing.T) {
 	}
 }
 
-// TestInterruptedRun hangs dnsguard in a scenario that does not expect it, beside one that completes.
+// TestInterruptedRun hangs dnsguard in a scenario that does not expect it, beside one that
+// completes.
 func TestInterruptedRun(t *testing.T) {
 	o, good, bad := withDaemon(t, shortOptions(t)), scenarioNamed(t, "hits"), scenarioNamed(t, "ttl30")
 	testenv.RealTime(t)
@@ -67,7 +69,8 @@ func TestInterruptedRun(t *testing.T) {
 	}
 }
 
-// TestHung checks that a hang delays NodeLocal's clients, and that each cache is running again afterwards.
+// TestHung checks that a hang delays NodeLocal's clients, and that each cache is running again
+// afterwards.
 func TestHung(t *testing.T) {
 	o := withDaemon(t, shortOptions(t))
 	testenv.RealTime(t)
@@ -82,8 +85,8 @@ func TestHung(t *testing.T) {
 	}
 }
 
-// TestSaturated checks that a cache which falls behind shows as lookups that were never made, and does not
-// prolong the run.
+// TestSaturated checks that a cache which falls behind shows as lookups that were never made, and
+// does not prolong the run.
 func TestSaturated(t *testing.T) {
 	o, s := shortOptions(t), scenarioNamed(t, "saturated-mesh")
 	testenv.RealTime(t)

@@ -118,8 +118,8 @@ func (n *node) measure(ctx context.Context) (result, error) {
 	return r, err
 }
 
-// measureSaturated measures on a saturated core, and ends the cache. dnsguard may pause there, which is part
-// of the result.
+// measureSaturated measures on a saturated core, and ends the cache. dnsguard may pause there,
+// which is part of the result.
 func (n *node) measureSaturated(ctx context.Context, random *rand.Rand, known map[question]bool) (r result, err error) {
 	err = n.onSaturatedCore(ctx, func() (err error) {
 		r, err = n.replayAndCount(ctx, random, known)
@@ -128,7 +128,8 @@ func (n *node) measureSaturated(ctx context.Context, random *rand.Rand, known ma
 	return r, err
 }
 
-// replayAndCount runs the workload and the fault. It scrapes dnsguard outside the period whose CPU time counts.
+// replayAndCount runs the workload and the fault. It scrapes dnsguard outside the period whose CPU
+// time counts.
 func (n *node) replayAndCount(ctx context.Context, random *rand.Rand, known map[question]bool) (result, error) {
 	first, scrapeErr := n.scrape(ctx)
 	before, countErr := n.counts(ctx)
@@ -179,11 +180,13 @@ func (n *node) isCoreDNS(addr netip.Addr) bool {
 	return addr == n.coredns[0].IP4 || addr == n.coredns[1].IP4
 }
 
-// catchUpTime is how long after the end of a measurement on a saturated core a late lookup may still start.
+// catchUpTime is how long after the end of a measurement on a saturated core a late lookup may
+// still start.
 const catchUpTime = time.Second
 
-// replay runs the workload. A client that is still waiting delays its next lookup, except in a scenario
-// with a fault: there every lookup starts on time, so that all variants meet the fault with the same ones.
+// replay runs the workload. A client that is still waiting delays its next lookup, except in a
+// scenario with a fault: there every lookup starts on time, so that all variants meet the fault
+// with the same ones.
 func (n *node) replay(
 	ctx context.Context, length time.Duration, random *rand.Rand, known map[question]bool,
 ) (result, error) {

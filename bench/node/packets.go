@@ -12,10 +12,11 @@ import (
 )
 
 const (
-	// replicas is the number of nodes per variant. Two identical nodes can differ for as long as they
-	// exist, which no number of rounds averages out.
+	// replicas is the number of nodes per variant. Two identical nodes can differ for as long as
+	// they exist, which no number of rounds averages out.
 	replicas = 4
-	// packetRounds is the number of turns that each node takes. Below 600, results are mostly noise.
+	// packetRounds is the number of turns that each node takes. Below 600, results are mostly
+	// noise.
 	packetRounds = 640
 )
 
@@ -66,7 +67,8 @@ func measurePackets(ctx context.Context, originals []*node, results []result) er
 	return err
 }
 
-// startReplicas returns nodes with two pods, ordered by variant. The caller closes them, even after an error.
+// startReplicas returns nodes with two pods, ordered by variant. The caller closes them, even after
+// an error.
 func startReplicas(ctx context.Context, originals []*node) ([]*node, error) {
 	nodes := make([]*node, replicas*len(originals))
 	errs := make([]error, len(nodes))
@@ -96,7 +98,8 @@ func closeReplicas(nodes []*node) {
 	wg.Wait()
 }
 
-// measureOverhead times an operation on the nodes of startReplicas, and returns its overhead by variant.
+// measureOverhead times an operation on the nodes of startReplicas, and returns its overhead by
+// variant.
 func measureOverhead(ctx context.Context, nodes []*node, repeats int, prepare preparer) ([]overhead, error) {
 	costs, err := takeTurns(ctx, nodes, packetRounds, repeats, func(ctx context.Context, n *node, t *trial) error {
 		t.warmups = repeats / 4
@@ -113,8 +116,8 @@ func measureOverhead(ctx context.Context, nodes []*node, repeats int, prepare pr
 	return overheads, nil
 }
 
-// overheadOf compares costs that are indexed by replica and round. It takes ratios within each round,
-// which do not change with the host's speed, and scales them to the median round.
+// overheadOf compares costs that are indexed by replica and round. It takes ratios within each
+// round, which do not change with the host's speed, and scales them to the median round.
 func overheadOf(own, base [][]cost) overhead {
 	var baseTimes, ratios, halves []float64
 	half := len(own) / 2

@@ -21,8 +21,9 @@ import (
 	"github.com/dnsguard/dnsguard/e2e/testbed"
 )
 
-// pairedResult holds the figures of operations that take microseconds. A host's speed drifts by more than
-// the variants differ, so they take turns in many short rounds, and each figure is a median over the rounds.
+// pairedResult holds the figures of operations that take microseconds. A host's speed drifts by
+// more than the variants differ, so they take turns in many short rounds, and each figure is a
+// median over the rounds.
 type pairedResult struct {
 	podPacket, loopbackPacket, bulkWrite, smallWrite overhead
 
@@ -30,7 +31,8 @@ type pairedResult struct {
 	hitCPU  float64 // ns, of client and cache
 }
 
-// A pairedMeasurement compares the nodes of a scenario after their workload. Both slices are indexed by variant.
+// A pairedMeasurement compares the nodes of a scenario after their workload. Both slices are
+// indexed by variant.
 type pairedMeasurement func(ctx context.Context, nodes []*node, results []result) error
 
 // cost is the mean time of an operation in one round, in nanoseconds.
@@ -44,8 +46,9 @@ type trial struct {
 	warmups int              // untimed operations before each turn, which refill the CPU's caches
 }
 
-// time repeats the operation. The kernel runs the node's programs and rules within the sender's system
-// call, so the calling thread's CPU time includes them. The caller must have locked the thread.
+// time repeats the operation. The kernel runs the node's programs and rules within the sender's
+// system call, so the calling thread's CPU time includes them. The caller must have locked the
+// thread.
 func (t *trial) time(repeats int) (cost, error) {
 	for range t.warmups {
 		if err := t.run(); err != nil {
@@ -91,8 +94,8 @@ func (t *trial) dial(ctx context.Context, ns *testbed.Namespace, network string,
 // A preparer opens the sockets of a trial and sets its operation.
 type preparer func(context.Context, *node, *trial) error
 
-// takeTurns returns the costs of a trial, by node and round. It keeps replacing the sockets, because
-// two connections can differ by a few percent for as long as they last.
+// takeTurns returns the costs of a trial, by node and round. It keeps replacing the sockets,
+// because two connections can differ by a few percent for as long as they last.
 func takeTurns(ctx context.Context, nodes []*node, rounds, repeats int, prepare preparer) ([][]cost, error) {
 	costs := make([][]cost, len(nodes))
 	for len(costs[0]) < rounds {
@@ -103,8 +106,8 @@ func takeTurns(ctx context.Context, nodes []*node, rounds, repeats int, prepare 
 	return costs, nil
 }
 
-// appendRounds uses one set of sockets for as many rounds as there are nodes. Their order is random,
-// because the cost of a turn depends on the one before it.
+// appendRounds uses one set of sockets for as many rounds as there are nodes. Their order is
+// random, because the cost of a turn depends on the one before it.
 func appendRounds(ctx context.Context, costs [][]cost, nodes []*node, repeats int, prepare preparer) error {
 	trials := make([]trial, len(nodes))
 	defer func() {
@@ -134,7 +137,8 @@ func appendRounds(ctx context.Context, costs [][]cost, nodes []*node, repeats in
 	return nil
 }
 
-// pairedMedian returns the median over the rounds of f, which compares a node's cost with that without a cache.
+// pairedMedian returns the median over the rounds of f, which compares a node's cost with that
+// without a cache.
 func pairedMedian(costs [][]cost, v int, f func(c, base cost) float64) float64 {
 	var values []float64
 	for round, c := range costs[v] {
@@ -172,8 +176,8 @@ func sendDatagram(ctx context.Context, t *trial, from, to *testbed.Namespace, ad
 	return errors.Join(err, replyErr)
 }
 
-// sendStream prepares to move a block of size bytes over TCP between two pods. One thread writes and reads in turn, so
-// that it pays for the whole path.
+// sendStream prepares to move a block of size bytes over TCP between two pods. One thread writes
+// and reads in turn, so that it pays for the whole path.
 func sendStream(size int) preparer {
 	return func(ctx context.Context, n *node, t *trial) error {
 		listener, err := n.pods[1].Listen(ctx, "tcp", netip.AddrPortFrom(n.pods[1].IP4, 0).String())
@@ -207,7 +211,8 @@ func sendStream(size int) preparer {
 // hitsInFlight is how many queries the client sends before it reads their responses.
 const hitsInFlight = 32
 
-// measureHits measures how fast one pod gets answers for cached names. Without a cache, they come from CoreDNS's.
+// measureHits measures how fast one pod gets answers for cached names. Without a cache, they come
+// from CoreDNS's.
 func measureHits(ctx context.Context, nodes []*node, results []result) error {
 	first, err := nodes[dnsguard].scrape(ctx)
 	if err != nil {
@@ -234,7 +239,8 @@ func measureHits(ctx context.Context, nodes []*node, results []result) error {
 	return cmp.Or(err, last.checkOverload(first, rounds*repeats*hitsInFlight))
 }
 
-// sendHits prepares to query hitsInFlight external names from one socket. Only the first round has misses.
+// sendHits prepares to query hitsInFlight external names from one socket. Only the first round has
+// misses.
 func sendHits(ctx context.Context, n *node, t *trial) error {
 	conn, err := t.dial(ctx, n.pods[0].Namespace, "udp", n.DNS.Addr(true))
 	if err != nil {

@@ -10,8 +10,9 @@ import (
 	"strings"
 )
 
-// readReports returns the tables of the reports in the repository at root, with each median as the only seed. The
-// pages are made from these, and not from a run's own figures, because a page shows the results of several runs.
+// readReports returns the tables of the reports in the repository at root, with each median as the
+// only seed. The pages are made from these, and not from a run's own figures, because a page shows
+// the results of several runs.
 func readReports(root string) (runResults, error) {
 	tables := runResults{}
 	for _, path := range []string{reportPath, typicalReportPath, busyReportPath} {
@@ -30,8 +31,8 @@ func readReports(root string) (runResults, error) {
 	return tables, nil
 }
 
-// parseTable returns the numbers in the variants' columns of a Markdown table. Its name is that of the scenario
-// in its first cell, or else that whole cell.
+// parseTable returns the numbers in the variants' columns of a Markdown table. Its name is that of
+// the scenario in its first cell, or else that whole cell.
 func parseTable(text string) (name string, f figures) {
 	var lines [][]string
 	for line := range strings.Lines(text) {

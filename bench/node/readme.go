@@ -22,7 +22,8 @@ type figure struct {
 	best            func([]float64) float64 // nil if the line ranks nothing
 }
 
-// renderPages returns the new contents of the chart and both READMEs in the repository at root, by their path.
+// renderPages returns the new contents of the chart and both READMEs in the repository at root, by
+// their path.
 func renderPages(root string) (map[string]string, error) {
 	results, err := readReports(root)
 	if err != nil {
@@ -58,9 +59,9 @@ func frontSections(results runResults) map[string]string {
 	}
 }
 
-// frontCosts renders the table of dnsguard's main gains and costs. No time in it comes from nodes that ran at
-// once. CoreDNS's CPU counts only where CoreDNS is busy: a typical node has two nearly idle pods to itself, which
-// spend more on a query than a cluster's shared pods would.
+// frontCosts renders the table of dnsguard's main gains and costs. No time in it comes from nodes
+// that ran at once. CoreDNS's CPU counts only where CoreDNS is busy: a typical node has two nearly
+// idle pods to itself, which spend more on a query than a cluster's shared pods would.
 func frontCosts(results runResults) string {
 	sum := func(scenario string, rows ...row) func(variant) float64 {
 		return func(v variant) (total float64) {

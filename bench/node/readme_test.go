@@ -14,7 +14,8 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-// sampleResults gives each variant its own values: 10 lookups, of which 5, 4, 3, 2, 1 and 0 are bad.
+// sampleResults gives each variant its own values: 10 lookups, of which 5, 4, 3, 2, 1 and 0 are
+// bad.
 func sampleResults() runResults {
 	results := runResults{}
 	for _, s := range append(scenarios(), typicalAlone()) {

@@ -90,8 +90,8 @@ func table(s scenario, f figures) string {
 	return b.String()
 }
 
-// seedsLine renders a row with the value of each seed. An incident's outcome can depend on chance, such as
-// which CoreDNS pod a cache is connected to, and the median hides that.
+// seedsLine renders a row with the value of each seed. An incident's outcome can depend on chance,
+// such as which CoreDNS pod a cache is connected to, and the median hides that.
 func seedsLine(s scenario, r row, f figures) string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "| %s, by seed |", strings.Trim(r.label, "*"))
@@ -105,7 +105,8 @@ func seedsLine(s scenario, r row, f figures) string {
 	return b.String() + " |\n"
 }
 
-// ratio formats value ÷ peer. There is none if the row prints peer as zero: it would only magnify noise.
+// ratio formats value ÷ peer. There is none if the row prints peer as zero: it would only magnify
+// noise.
 func (r row) ratio(value, peer float64) string {
 	if rounded(peer, r.digits) > 0 {
 		return fmt.Sprintf("%.2f", value/peer)

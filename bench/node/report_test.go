@@ -46,7 +46,8 @@ func TestSummary(t *testing.T) {
 	}
 }
 
-// TestPairedMedian has a host whose speed drifts by more than the variants differ, and one disturbed round.
+// TestPairedMedian has a host whose speed drifts by more than the variants differ, and one
+// disturbed round.
 func TestPairedMedian(t *testing.T) {
 	costs := [][]cost{{{cpu: 100}, {cpu: 500}, {cpu: 300}}, {{cpu: 900}, {cpu: 510}, {cpu: 310}}}
 	if got := pairedMedian(costs, 1, func(c, base cost) float64 { return c.cpu - base.cpu }); got != 10 {

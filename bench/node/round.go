@@ -128,7 +128,8 @@ func compare(ctx context.Context, o options, comparisons []*comparison) {
 			jobs = append(jobs, job{comparison: c, variant: v})
 		}
 	}
-	// Scenarios at the usual pace start first, so that they end before the incidents' faults load the host.
+	// Scenarios at the usual pace start first, so that they end before the incidents' faults load
+	// the host.
 	slices.SortStableFunc(jobs, func(a, b job) int { return cmp.Compare(a.pace, b.pace) })
 	together := 1
 	if len(jobs) > 0 && jobs[0].round != alone {

@@ -242,7 +242,8 @@ func evaluate(s scenario, bySeed [][]result) figures {
 	return f
 }
 
-// median returns the published value: the median over the seeds. It is NaN if f lacks the row or the variant.
+// median returns the published value: the median over the seeds. It is NaN if f lacks the row or
+// the variant.
 func (f figures) median(r row, v variant) float64 {
 	byVariant := f[r.label]
 	if int(v) >= len(byVariant) || len(byVariant[v]) == 0 {

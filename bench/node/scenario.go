@@ -154,7 +154,8 @@ func outages() []scenario {
 	return all
 }
 
-// onBusyCore returns a scenario with the workload of s, on a node where the cache gets only the CPU that it requests.
+// onBusyCore returns a scenario with the workload of s, on a node where the cache gets only the CPU
+// that it requests.
 func onBusyCore(s scenario, name, title string, p pace) scenario {
 	s.name = name
 	s.title = title
@@ -184,8 +185,8 @@ func typical(ttl int, extra ...variant) scenario {
 	}
 }
 
-// typicalAlone returns the typical node of README.md. Its variants run one at a time, because among other nodes a
-// lookup mostly waits for a CPU.
+// typicalAlone returns the typical node of README.md. Its variants run one at a time, because among
+// other nodes a lookup mostly waits for a CPU.
 func typicalAlone() scenario {
 	s := typical(30)
 	s.name = typicalName

@@ -62,7 +62,8 @@ func readsWallClock(t *testing.T, path string) (where []string) {
 	return where
 }
 
-// isWallClock reports whether the function or method sel is one of wallClock, as far as the syntax shows.
+// isWallClock reports whether the function or method sel is one of wallClock, as far as the syntax
+// shows.
 func isWallClock(f *ast.File, sel *ast.SelectorExpr) bool {
 	name := sel.Sel.Name
 	x, isIdent := sel.X.(*ast.Ident)

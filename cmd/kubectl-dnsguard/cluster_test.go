@@ -32,7 +32,8 @@ type cluster struct {
 	// forbidden is a resource that the user may not access.
 	forbidden string
 	stalled   string // a pod for which exec gets no response
-	// changed has the pods that change once they have been listed by label, by name. Nil means deleted.
+	// changed has the pods that change once they have been listed by label, by name. Nil means
+	// deleted.
 	changed map[string]*corev1.Pod
 	// protocol is the only one that exec supports: a WebSocket subprotocol, or "spdy".
 	protocol string
@@ -119,8 +120,8 @@ func (c *cluster) authorize(resource string, h http.HandlerFunc) http.HandlerFun
 	}
 }
 
-// withoutTLS saves the handshake of every exec, which would dominate a test with thousands of nodes.
-// client-go then sends no credentials.
+// withoutTLS saves the handshake of every exec, which would dominate a test with thousands of
+// nodes. client-go then sends no credentials.
 func (c *cluster) withoutTLS() {
 	c.server = httptest.NewServer(c.server.Config.Handler)
 	c.t.Cleanup(c.server.Close)

@@ -253,9 +253,9 @@ func TestStatusOfLargeCluster(t *testing.T) {
 	}
 }
 
-// runWithHungNode runs a command line that meets exactly one hung node, and returns the --request-timeout
-// that it used. That limit also applies to the API server and the healthy nodes, so it is doubled
-// until this host is fast enough for them.
+// runWithHungNode runs a command line that meets exactly one hung node, and returns the
+// --request-timeout that it used. That limit also applies to the API server and the healthy nodes,
+// so it is doubled until this host is fast enough for them.
 func (c *cluster) runWithHungNode(line string) (timeout time.Duration, code int, out, errs string) {
 	c.t.Helper()
 	for timeout = 500 * time.Millisecond; ; timeout *= 2 {

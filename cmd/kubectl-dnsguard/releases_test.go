@@ -36,7 +36,8 @@ func TestReleases(t *testing.T) {
 	contains(t, out, "the node has the label dnsguard.io/canary")
 }
 
-// If a command fails while a pod is replaced, the error describes the pod and does not blame the kubelet.
+// If a command fails while a pod is replaced, the error describes the pod and does not blame the
+// kubelet.
 func TestPodBeingReplaced(t *testing.T) {
 	const (
 		replaced = "dnsguard's pod is being replaced or removed: try again"

@@ -203,8 +203,8 @@ func forEach(daemons []remote.Daemon, limit int, do func(i int, d remote.Daemon)
 	return errs
 }
 
-// reportErrors prints the errors of [session.queryAll], one line for equal ones. It returns the number
-// of nodes that succeeded, and the command's error.
+// reportErrors prints the errors of [session.queryAll], one line for equal ones. It returns the
+// number of nodes that succeeded, and the command's error.
 func (s *session) reportErrors(errs []error) (succeeded int, err error) {
 	nodes := map[string][]string{}
 	for i, err := range errs {

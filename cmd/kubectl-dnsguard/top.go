@@ -19,7 +19,8 @@ func topCommand(cluster *remote.Flags) *cobra.Command {
   kubectl dnsguard top --node worker-1`
 	target := targetFlags(cmd, cluster).withAll("sum over every node")
 	output := cli.OutputFlag(cmd)
-	// These flags are not forwarded with --all: a workload's rank depends on the sum over all nodes.
+	// These flags are not forwarded with --all: a workload's rank depends on the sum over all
+	// nodes.
 	selection := cli.SelectionFlags(cmd)
 
 	return target.withBody(func(ctx context.Context, s *session, _ []string) error {

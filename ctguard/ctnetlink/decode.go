@@ -22,7 +22,8 @@ const (
 	statusOffload = 1<<14 | 1<<15
 )
 
-// nfgenmsgLen is the size of struct nfgenmsg, which lies between the netlink header and the attributes.
+// nfgenmsgLen is the size of struct nfgenmsg, which lies between the netlink header and the
+// attributes.
 const nfgenmsgLen = 4
 
 // attributes is an iterator over netlink attributes.
@@ -106,7 +107,8 @@ func decode(h netlink.Header, data []byte) (ctguard.Flow, error) {
 
 func complete(t ctguard.Tuple) bool { return t.Src.IsValid() && t.Dst.IsValid() }
 
-// tuple decodes b, the payload of one of a's attributes, as a tuple. Invalid lengths in b set a.bad.
+// tuple decodes b, the payload of one of a's attributes, as a tuple. Invalid lengths in b set
+// a.bad.
 func (a *attributes) tuple(b []byte) (t ctguard.Tuple, proto uint8) {
 	var src, dst netip.Addr
 	var sport, dport uint16

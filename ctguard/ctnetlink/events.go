@@ -82,9 +82,10 @@ func (s *subscription) Next() (f ctguard.Flow, err error) {
 // classic BPF spans at most 255 instructions.
 const maxFilterPorts = 64
 
-// Offsets of the fields that the filter reads. An event starts with the netlink header (16 bytes) and
-// nfgenmsg (4). CTA_TUPLE_ORIG follows, with CTA_TUPLE_IP {source, destination} and CTA_TUPLE_PROTO
-// {number, source port, destination port}. Each attribute has a 4-byte header and is padded to 4 bytes.
+// Offsets of the fields that the filter reads. An event starts with the netlink header (16 bytes)
+// and nfgenmsg (4). CTA_TUPLE_ORIG follows, with CTA_TUPLE_IP {source, destination} and
+// CTA_TUPLE_PROTO {number, source port, destination port}. Each attribute has a 4-byte header and
+// is padded to 4 bytes.
 const (
 	offsetFamily      = 16
 	offsetIPv4Proto   = 52

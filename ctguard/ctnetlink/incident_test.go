@@ -36,7 +36,8 @@ func newNode(t testing.TB, change func(*ctguard.Config)) *node {
 	} {
 		n.addAddr("lo", a)
 	}
-	// The guard assumes the default timeouts. With longer ones, no flow expires or looks idle on a slow host.
+	// The guard assumes the default timeouts. With longer ones, no flow expires or looks idle on a
+	// slow host.
 	n.setSysctl("net/netfilter/nf_conntrack_udp_timeout", "600")
 	n.setSysctl("net/netfilter/nf_conntrack_udp_timeout_stream", "600")
 	cfg := ctguard.Config{Table: n.kernel, Events: n.kernel, Resync: 100 * time.Millisecond}
@@ -179,8 +180,8 @@ func TestLaggingProxy(t *testing.T) {
 	eventually(t, "recovery", func() bool { return query(t, c, vip4, noReplyTimeout) == podB })
 }
 
-// TestGracePeriod checks that the kernel keeps a new flow to an unready pod for its reply. A slow host
-// can only lengthen that time.
+// TestGracePeriod checks that the kernel keeps a new flow to an unready pod for its reply. A slow
+// host can only lengthen that time.
 func TestGracePeriod(t *testing.T) {
 	for name, change := range map[string]func(*ctguard.Config){
 		"events":      nil,

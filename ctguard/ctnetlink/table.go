@@ -47,7 +47,8 @@ func Open(ns int) (*Table, error) {
 // replyHandler processes one netlink message, and reports whether it was the last of the reply.
 type replyHandler func(h netlink.Header, data []byte) (last bool, err error)
 
-// exchange sends a request and passes each message of the reply to handle, up to the last one or an error.
+// exchange sends a request and passes each message of the reply to handle, up to the last one or an
+// error.
 func exchange(t transport, buf []byte, req netlink.Message, handle replyHandler) error {
 	if err := t.send(req); err != nil {
 		return err
@@ -182,8 +183,8 @@ func byReplyTuple(f ctguard.Flow) conntrack.Flow {
 		DestinationPort: f.Reply.Dst.Port(),
 	}
 	return conntrack.Flow{
-		// The library selects IPv6 only if both tuples have IPv6 addresses. It does not send a tuple
-		// without a protocol, which matters because the kernel would prefer the original one.
+		// The library selects IPv6 only if both tuples have IPv6 addresses. It does not send a
+		// tuple without a protocol, which matters because the kernel would prefer the original one.
 		TupleOrig:  conntrack.Tuple{IP: addrs},
 		TupleReply: conntrack.Tuple{IP: addrs, Proto: ports, Zone: f.Reply.Zone},
 		Zone:       f.Zone,

@@ -102,7 +102,8 @@ func copySource(source, scratch string) error {
 	return nil
 }
 
-// compareBuilds checks that the binaries of t in two directories are the same and, for Linux, static.
+// compareBuilds checks that the binaries of t in two directories are the same and, for Linux,
+// static.
 func compareBuilds(t target, firstDir, secondDir string) error {
 	first, firstErr := os.ReadFile(filepath.Join(firstDir, t.String()))
 	second, secondErr := os.ReadFile(filepath.Join(secondDir, t.String()))

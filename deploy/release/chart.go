@@ -18,8 +18,8 @@ type packagedChart struct {
 	file string
 }
 
-// isRelease reports whether a version, such as v0.1.0 or 0.1.0, also sets the chart's. Others, such as dev,
-// keep that of Chart.yaml.
+// isRelease reports whether a version, such as v0.1.0 or 0.1.0, also sets the chart's. Others, such
+// as dev, keep that of Chart.yaml.
 func isRelease(version string) bool {
 	_, err := semver.StrictNewVersion(strings.TrimPrefix(version, "v"))
 	return err == nil

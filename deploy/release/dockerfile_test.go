@@ -183,7 +183,8 @@ func describeImage(t *testing.T, img v1.Image) imageDescription {
 	}
 }
 
-// setcapText formats the permitted set and the effective bit of a struct vfs_cap_data for setcap(8).
+// setcapText formats the permitted set and the effective bit of a struct vfs_cap_data for
+// setcap(8).
 func setcapText(data []byte) string {
 	names := map[int]string{
 		unix.CAP_NET_BIND_SERVICE: "cap_net_bind_service",

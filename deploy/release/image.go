@@ -52,7 +52,8 @@ func fileCapabilities() string {
 	)
 	const permitted = 1<<netBindService | 1<<netAdmin | 1<<netRaw | 1<<sysResource | 1<<perfmon | 1<<bpf
 
-	// After the revision come the low halves of the permitted and inheritable sets, then the high halves.
+	// After the revision come the low halves of the permitted and inheritable sets, then the high
+	// halves.
 	var data []byte
 	for _, word := range []uint32{revision2, permitted & math.MaxUint32, 0, permitted >> 32, 0} {
 		data = binary.LittleEndian.AppendUint32(data, word)
@@ -60,8 +61,8 @@ func fileCapabilities() string {
 	return string(data)
 }
 
-// newLayer returns a layer that contains only the binary, the directory of its socket and the licence texts,
-// which are given by their path.
+// newLayer returns a layer that contains only the binary, the directory of its socket and the
+// licence texts, which are given by their path.
 func newLayer(program []byte, licenses map[string][]byte) (v1.Layer, error) {
 	const programPath = "usr/bin/dnsguard"
 	headers := map[string]tar.Header{

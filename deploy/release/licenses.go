@@ -18,9 +18,10 @@ const licenseDir = "licenses"
 // dependencyFormat makes "go list" print the path and the directory of each module but ours.
 const dependencyFormat = "{{with .Module}}{{if not .Main}}{{.Path}} {{.Dir}}{{end}}{{end}}"
 
-// readLicenses returns the licence texts that have to accompany the daemon, by their path in the image. Those of
-// the tree at source are in licenseDir, and each linked module has a directory below it. The standard library has
-// the same text as golang.org/x/sys. The Dockerfile collects the same files.
+// readLicenses returns the licence texts that have to accompany the daemon, by their path in the
+// image. Those of the tree at source are in licenseDir, and each linked module has a directory
+// below it. The standard library has the same text as golang.org/x/sys. The Dockerfile collects the
+// same files.
 func readLicenses(ctx context.Context, source string) (map[string][]byte, error) {
 	cmd := exec.CommandContext(ctx, "go", "list", "-C", source, "-deps", "-f", dependencyFormat, "./cmd/dnsguard")
 	cmd.Env = append(os.Environ(), "CGO_ENABLED=0", "GOOS=linux", "GOFLAGS=", "GOWORK=off")
@@ -46,8 +47,8 @@ func readLicenses(ctx context.Context, source string) (map[string][]byte, error)
 	return texts, nil
 }
 
-// addLicenses adds a module's licence files and notices below the directory to. It searches the whole module,
-// because code that was copied into it has its own.
+// addLicenses adds a module's licence files and notices below the directory to. It searches the
+// whole module, because code that was copied into it has its own.
 func addLicenses(texts map[string][]byte, module fs.FS, to string) error {
 	before := len(texts)
 	err := fs.WalkDir(module, ".", func(file string, d fs.DirEntry, err error) error {

@@ -3,12 +3,13 @@
 //
 //	go run -C deploy ./release
 //
-// For each architecture it writes the binary, an OCI image archive and a CycloneDX SBOM. It
-// also writes install.yaml, observe.yaml, remove.yaml, the chart, this host's kubectl plugin
-// and SHA256SUMS. With -plugins, as in "make release", it writes an archive and an SBOM for
-// each platform of the plugin instead, and krew.yaml. With -push it pushes one image for all
+// For each architecture it writes the binary, an OCI image archive and a CycloneDX SBOM. It also
+// writes install.yaml, observe.yaml, remove.yaml, the chart, this host's kubectl plugin and
+// SHA256SUMS. With -plugins, as in "make release", it writes an archive and an SBOM for each
+// platform of the plugin instead, and krew.yaml. With -push it pushes one image for all
 // architectures and the chart, using the docker or podman login. The chart of the image
-// REGISTRY/dnsguard goes to REGISTRY/charts/dnsguard. It prints both as NAME:TAG@DIGEST, image first.
+// REGISTRY/dnsguard goes to REGISTRY/charts/dnsguard. It prints both as NAME:TAG@DIGEST, image
+// first.
 //
 // The output is reproducible, except for the timestamps in the chart archive.
 package main

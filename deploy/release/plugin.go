@@ -37,8 +37,8 @@ spec:
 `
 )
 
-// writePlugin writes an archive and an SBOM for each platform, and the krew manifest that lists them.
-// Without platforms it writes this host's executable.
+// writePlugin writes an archive and an SBOM for each platform, and the krew manifest that lists
+// them. Without platforms it writes this host's executable.
 func (r *release) writePlugin() error {
 	if len(r.plugins) == 0 {
 		binary, err := os.ReadFile(filepath.Join(r.bin, hostPlugin().String()))

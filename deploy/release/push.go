@@ -23,7 +23,8 @@ import (
 	"github.com/google/go-containerregistry/pkg/v1/types"
 )
 
-// The media types of a chart in an OCI registry: https://helm.sh/docs/topics/registries/#helm-chart-manifest.
+// The media types of a chart in an OCI registry:
+// https://helm.sh/docs/topics/registries/#helm-chart-manifest.
 const (
 	chartConfigType  types.MediaType = "application/vnd.cncf.helm.config.v1+json"
 	chartContentType types.MediaType = "application/vnd.cncf.helm.chart.content.v1.tar+gzip"
@@ -65,7 +66,8 @@ func (r *release) push(out io.Writer) error {
 	return err
 }
 
-// appVersionOf returns the version that a chart in the registry installs, or "" if there is no such chart.
+// appVersionOf returns the version that a chart in the registry installs, or "" if there is no such
+// chart.
 func appVersionOf(tag name.Tag, login remote.Option) (string, error) {
 	chart, err := remote.Image(tag, login)
 	if isAbsent(err) {
@@ -83,8 +85,9 @@ func appVersionOf(tag name.Tag, login remote.Option) (string, error) {
 	return metadata.AppVersion, err
 }
 
-// isAbsent reports whether err is a registry's response for a missing tag. Some registries deny access to a
-// repository that does not exist, or reject its name. A login that may push but not pull looks the same.
+// isAbsent reports whether err is a registry's response for a missing tag. Some registries deny
+// access to a repository that does not exist, or reject its name. A login that may push but not
+// pull looks the same.
 func isAbsent(err error) bool {
 	statuses := []int{http.StatusNotFound, http.StatusUnauthorized, http.StatusForbidden, http.StatusBadRequest}
 	response, ok := errors.AsType[*transport.Error](err)

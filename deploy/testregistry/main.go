@@ -1,5 +1,6 @@
 // Command testregistry serves an in-memory image registry over plain HTTP. Only the repositories
-// under private/ need a login: "user", with the password "secret". e2e/kubelab runs it inside the cluster's network.
+// under private/ need a login: "user", with the password "secret". e2e/kubelab runs it inside the
+// cluster's network.
 package main
 
 import (

@@ -14,8 +14,8 @@ import (
 	"github.com/dnsguard/dnsguard/e2e/kubelab"
 )
 
-// On a booting node, dnsguard dials the API server's ClusterIP before kube-proxy has rules for it. Such a
-// connection keeps its conntrack entry without DNAT, so only a new one can succeed.
+// On a booting node, dnsguard dials the API server's ClusterIP before kube-proxy has rules for it.
+// Such a connection keeps its conntrack entry without DNAT, so only a new one can succeed.
 func TestStartBeforeKubeProxy(t *testing.T) {
 	const dialTimeout = 30 * time.Second // client-go's, which the daemon must not wait for
 	w := realTimeFixture(t)

@@ -47,8 +47,8 @@ func TestCheckNode(t *testing.T) {
 
 var checkReport = regexp.MustCompile(`(?s)---- report ----.*---- end`)
 
-// checkNode runs scripts/check-node.sh, and returns its output. That must match the patterns, its report must not
-// identify the cluster, and its namespace must be removed.
+// checkNode runs scripts/check-node.sh, and returns its output. That must match the patterns, its
+// report must not identify the cluster, and its namespace must be removed.
 func (w *fixture) checkNode(node string, exitCode int, patterns ...string) string {
 	t := w.t
 	t.Helper()

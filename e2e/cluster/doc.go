@@ -27,7 +27,8 @@
 //
 // With -proxy-mode iptables, the tests run with that mode of kube-proxy.
 //
-// TestRecord runs only with -record. It saves the metrics of incidents as input for the alert tests.
+// TestRecord runs only with -record. It saves the metrics of incidents as input for the alert
+// tests.
 //
 // TestPolicies uses kube-router. To use kind's engine, which needs nft_queue:
 //

@@ -17,8 +17,8 @@ import (
 )
 
 // TestFlap fails the readiness probe of a CoreDNS pod that keeps answering. Another Service changes
-// meanwhile, so kube-proxy follows up to its minSyncPeriod later than the guard. A bypassed pod may lose
-// only the query that is in flight when either of them purges the endpoint's flows.
+// meanwhile, so kube-proxy follows up to its minSyncPeriod later than the guard. A bypassed pod may
+// lose only the query that is in flight when either of them purges the endpoint's flows.
 func TestFlap(t *testing.T) {
 	const (
 		flaps   = 7

@@ -22,9 +22,10 @@ import (
 	"github.com/dnsguard/dnsguard/e2e/kubelab"
 )
 
-// TestHelm installs the chart in stages, then upgrades, rolls back and removes it, with the commands
-// of the guides. The images and the charts are pulled from a registry. Clients of the ClusterIP and
-// of the link-local address must lose no query meanwhile, and nothing may remain on the nodes.
+// TestHelm installs the chart in stages, then upgrades, rolls back and removes it, with the
+// commands of the guides. The images and the charts are pulled from a registry. Clients of the
+// ClusterIP and of the link-local address must lose no query meanwhile, and nothing may remain on
+// the nodes.
 func TestHelm(t *testing.T) {
 	w := realTimeFixture(t)
 	t.Cleanup(func() {
@@ -152,8 +153,8 @@ func TestHelm(t *testing.T) {
 	})
 }
 
-// runDocumented runs commands of a guide in the repository's root, with the cluster's registry. replace holds
-// pairs of a placeholder and its value.
+// runDocumented runs commands of a guide in the repository's root, with the cluster's registry.
+// replace holds pairs of a placeholder and its value.
 func (w *fixture) runDocumented(command string, replace ...string) {
 	w.t.Helper()
 	replace = append(replace, "REGISTRY", kubelab.Registry, "--version", "--plain-http --version")
@@ -164,8 +165,9 @@ func (w *fixture) runDocumented(command string, replace ...string) {
 	w.must(err)
 }
 
-// usePrivateRegistry installs and removes dnsguard from a registry that needs a password. Each step has an image
-// of its own, because before Kubernetes 1.35 a pod needs no Secret for one that its node has.
+// usePrivateRegistry installs and removes dnsguard from a registry that needs a password. Each step
+// has an image of its own, because before Kubernetes 1.35 a pod needs no Secret for one that its
+// node has.
 func (w *fixture) usePrivateRegistry() {
 	t := w.t
 	t.Helper()
@@ -233,7 +235,8 @@ func (w *fixture) expectNoLoss(server netip.AddrPort, stop func() []losses) {
 	}
 }
 
-// releasesOn returns "release=Ready " for each of a node's dnsguard pods, in the order of their names.
+// releasesOn returns "release=Ready " for each of a node's dnsguard pods, in the order of their
+// names.
 func (w *fixture) releasesOn(n *node) string {
 	w.t.Helper()
 	const format = `jsonpath={range .items[*]}{.metadata.labels.app\.kubernetes\.io/instance}=` +

@@ -246,8 +246,9 @@ func TestIncident(t *testing.T) {
 	}
 }
 
-// deleteHungPod deletes the CoreDNS pod that the control's client is pinned to. kube-proxy must keep the
-// client's conntrack entry while the pod is terminating and serving, and delete it afterwards.
+// deleteHungPod deletes the CoreDNS pod that the control's client is pinned to. kube-proxy must
+// keep the client's conntrack entry while the pod is terminating and serving, and delete it
+// afterwards.
 func (w *fixture) deleteHungPod(name string, addr netip.Addr, control *meshClient) {
 	w.t.Helper()
 	terminating := func(context.Context) error {

@@ -69,7 +69,8 @@ func podUDP(l losses) bool { return l.pod && l.kind != "TCP" }
 // podHits selects the queries that the kernel cache answers.
 func podHits(l losses) bool { return podUDP(l) && !kinds()[l.kind].Unique }
 
-// TestLosses counts the queries that each event loses, on the node with dnsguard and on the control.
+// TestLosses counts the queries that each event loses, on the node with dnsguard and on the
+// control.
 func TestLosses(t *testing.T) {
 	testenv.RequireSpeed(t)
 	shared := sharedFixture(t)
@@ -136,8 +137,8 @@ func (w *fixture) checkLosses(e event, got []losses, took time.Duration) {
 	}
 }
 
-// requireWorkingControl ends the test if the control has lost many queries in an event that should not affect it.
-// A query that fails open is then no better off, which says nothing about dnsguard.
+// requireWorkingControl ends the test if the control has lost many queries in an event that should
+// not affect it. A query that fails open is then no better off, which says nothing about dnsguard.
 func (w *fixture) requireWorkingControl(control tally) {
 	const maxShare = 0.1 // draining the node costs about half of that
 	if control.share() <= maxShare {
@@ -410,7 +411,8 @@ func (w *fixture) loseAPI() {
 	w.kubectl("-n", "kube-system", "wait", "pod", "-l", guardLabel, "--for=condition=Ready", "--timeout=2m")
 }
 
-// withoutTCX makes dnsguard attach with clsact, by denying it tcx with the seccomp profile from node.sh.
+// withoutTCX makes dnsguard attach with clsact, by denying it tcx with the seccomp profile from
+// node.sh.
 func (w *fixture) withoutTCX() {
 	w.t.Cleanup(func() {
 		w.apply(manifest(w.t))

@@ -121,7 +121,8 @@ func TestSwitch(t *testing.T) {
 	patch(corefile, "null")
 	intercepting(true)
 
-	// As with AKS Engine, coredns-custom has a key Corefile. It must neither replace the real one nor be lost.
+	// As with AKS Engine, coredns-custom has a key Corefile. It must neither replace the real one
+	// nor be lost.
 	w.kubectl("-n", "kube-system", "create", "configmap", "coredns-custom", "--from-literal=Corefile=example {\nwhoami\n}")
 	defer w.kubectl("-n", "kube-system", "delete", "configmap", "coredns-custom")
 	w.rollGuard()

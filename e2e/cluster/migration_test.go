@@ -45,7 +45,8 @@ func (w *fixture) installNodeLocal() {
 	w.kubectl("-n", "kube-system", "rollout", "status", "ds/node-local-dns")
 }
 
-// underLoad calls do while clients query both of NodeLocal's addresses. Pods must lose no UDP query.
+// underLoad calls do while clients query both of NodeLocal's addresses. Pods must lose no UDP
+// query.
 func (w *fixture) underLoad(what string, do func()) {
 	t := w.t
 	t.Helper()
@@ -166,7 +167,8 @@ func TestMigration(t *testing.T) {
 	coreDNS("the migration and its rollback")
 }
 
-// TestMigrationFromObserving observes beside NodeLocal DNSCache, stops, observes again and then migrates with Helm.
+// TestMigrationFromObserving observes beside NodeLocal DNSCache, stops, observes again and then
+// migrates with Helm.
 func TestMigrationFromObserving(t *testing.T) {
 	const guide = "guide/migrate.md"
 	w := newMigration(t)

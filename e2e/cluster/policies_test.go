@@ -101,7 +101,8 @@ func TestPolicies(t *testing.T) {
 	})
 }
 
-// TestCheckNodeUnderPolicies is here because the policy engine cannot be removed again. See TestCheckNode.
+// TestCheckNodeUnderPolicies is here because the policy engine cannot be removed again. See
+// TestCheckNode.
 func TestCheckNodeUnderPolicies(t *testing.T) {
 	w := sharedFixture(t)
 	w.enforce()

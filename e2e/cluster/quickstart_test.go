@@ -29,7 +29,8 @@ type quickStart struct {
 	output map[string]string // by step
 }
 
-// newQuickStart replaces the step "cluster": it gives the script a kubeconfig for the shared cluster.
+// newQuickStart replaces the step "cluster": it gives the script a kubeconfig for the shared
+// cluster.
 func newQuickStart(w *fixture) *quickStart {
 	q := &quickStart{w: w, root: w.t.TempDir(), output: map[string]string{}}
 	sources := []string{"cmd", "ctguard", "datapath", "deploy", "internal", "iptables", "resolver", "scripts"}

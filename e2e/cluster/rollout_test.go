@@ -58,7 +58,8 @@ func TestRollout(t *testing.T) {
 	})
 }
 
-// checkBadRollout runs a command that rolls out unreachableUpstream, and then one that repairs the cluster.
+// checkBadRollout runs a command that rolls out unreachableUpstream, and then one that repairs the
+// cluster.
 func (w *fixture) checkBadRollout(rollOut, repair string) {
 	w.t.Helper()
 	w.awaitNodes(guardLabel, w.with.Name, w.without.Name)
@@ -98,8 +99,8 @@ func (w *fixture) checkBadRollout(rollOut, repair string) {
 	}
 }
 
-// awaitReadiness waits until the output of "dnsguard health --ready" matches a pattern on one of the
-// nodes, and returns that node.
+// awaitReadiness waits until the output of "dnsguard health --ready" matches a pattern on one of
+// the nodes, and returns that node.
 func (w *fixture) awaitReadiness(pattern string, nodes ...*node) (found *node) {
 	w.t.Helper()
 	want := regexp.MustCompile(pattern)

@@ -42,7 +42,8 @@ func currentLevel(exe string) level {
 	return withEBPF
 }
 
-// canMount reports whether a process can get files of its own, which AppArmor can forbid even to root.
+// canMount reports whether a process can get files of its own, which AppArmor can forbid even to
+// root.
 func canMount(exe string) bool {
 	ns, err := testbed.NewNamespace("probe")
 	if err != nil {
@@ -55,12 +56,13 @@ func canMount(exe string) bool {
 const (
 	// childEnv is set for the process that rerunInUserNamespace starts.
 	childEnv = "DNSGUARD_DEMO_CHILD"
-	// exitRestricted is that process's exit code if the namespace does not allow enough, as on Ubuntu 24.04.
+	// exitRestricted is that process's exit code if the namespace does not allow enough, as on
+	// Ubuntu 24.04.
 	exitRestricted = 3
 )
 
-// rerunInUserNamespace runs this program again, as root of a new user namespace. ran is false if the host
-// does not allow the demo there.
+// rerunInUserNamespace runs this program again, as root of a new user namespace. ran is false if
+// the host does not allow the demo there.
 func rerunInUserNamespace(ctx context.Context) (exitCode int, ran bool) {
 	child := exec.CommandContext(ctx, "/proc/self/exe", os.Args[1:]...)
 	child.Env = append(os.Environ(), childEnv+"=1")

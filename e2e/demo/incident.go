@@ -20,8 +20,8 @@ const (
 	// proxyLag is how long kube-proxy 1.37 takes to remove a deleted pod from its
 	// rules (measured: 80 to 150 ms).
 	proxyLag = 100 * time.Millisecond
-	// gracePeriod is how long the hung pod stays terminating and serving. In a cluster, that lasts until its
-	// readiness probe fails, after 20 to 30 s.
+	// gracePeriod is how long the hung pod stays terminating and serving. In a cluster, that lasts
+	// until its readiness probe fails, after 20 to 30 s.
 	gracePeriod = 6 * time.Second
 	// maxRecovery bounds the outage with the guard alone, on a loaded host.
 	maxRecovery = 3 * time.Second
@@ -219,7 +219,8 @@ func (in *incident) runFaults(ctx context.Context, p *printer, all nodes) (err e
 	return err
 }
 
-// printSummary must make sense without the output before it, because the quick start shows it alone.
+// printSummary must make sense without the output before it, because the quick start shows it
+// alone.
 func (in *incident) printSummary(p *printer, all nodes) {
 	hasGuard := all[guardOnly] != nil
 	var description string
@@ -255,7 +256,8 @@ func deleteHungPod(ctx context.Context, r *result) error {
 	return r.node.remove(pod)
 }
 
-// hangServingPod hangs the DNS pod that answered the client's latest query, and begins its termination.
+// hangServingPod hangs the DNS pod that answered the client's latest query, and begins its
+// termination.
 func (r *result) hangServingPod(ctx context.Context) (*testbed.DNSPod, error) {
 	r.mu.Lock()
 	pod := r.node.serverOf(r.lastAnswered)

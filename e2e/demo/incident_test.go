@@ -103,8 +103,8 @@ func (c *pinnedClient) loseServingPod() *testbed.DNSPod {
 	return pod
 }
 
-// awaitProbes waits until the guard has probed each DNS pod. It trusts only the probes of pods that have
-// answered one.
+// awaitProbes waits until the guard has probed each DNS pod. It trusts only the probes of pods that
+// have answered one.
 func (c *pinnedClient) awaitProbes() {
 	c.t.Helper()
 	eventually(c.t, "each DNS pod has been probed", func() bool {
@@ -128,8 +128,8 @@ func eventually(t *testing.T, what string, ok func() bool) {
 	}
 }
 
-// TestIncident checks the claims of the main scenario with the demo's nodes, names and faults. Where
-// the demo follows a clock, the test waits for the state.
+// TestIncident checks the claims of the main scenario with the demo's nodes, names and faults.
+// Where the demo follows a clock, the test waits for the state.
 func TestIncident(t *testing.T) {
 	testenv.Require(t)
 	exe := daemonBinary(t)
@@ -193,8 +193,8 @@ func TestSmoke(t *testing.T) {
 	c.expectStaleAnswer()
 }
 
-// Each user gets the right steps, up to the summary. The demo's claims depend on the host's speed, so
-// only the long suite checks its exit code.
+// Each user gets the right steps, up to the summary. The demo's claims depend on the host's speed,
+// so only the long suite checks its exit code.
 func TestUsers(t *testing.T) {
 	dir := install(t)
 	for name, u := range users() {

@@ -41,7 +41,8 @@ func newLoopbackNode(ctx context.Context, exe string) (*node, error) {
 	}, nil
 }
 
-// randomLoopback returns an address that is very unlikely to be in use. Its port is below the ephemeral range.
+// randomLoopback returns an address that is very unlikely to be in use. Its port is below the
+// ephemeral range.
 func randomLoopback() netip.AddrPort {
 	addr := netip.AddrFrom4([4]byte{127, 53, byte(rand.N(256)), byte(rand.N(256))})
 	return netip.AddrPortFrom(addr, 20000+rand.N[uint16](10000))

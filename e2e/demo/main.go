@@ -1,8 +1,8 @@
 //go:build linux
 
 // Command demo shows the real daemon in a series of DNS incidents. It uses the best that the host
-// allows: network namespaces as root, the same in a user namespace, or else loopback. It never changes
-// the host's network.
+// allows: network namespaces as root, the same in a user namespace, or else loopback. It never
+// changes the host's network.
 //
 //	make demo                  cache, search lists, TC to TCP, a hung DNS pod, and a full DNS outage
 //	make demo SCENARIO=kill    dnsguard itself fails: kill, hang or upgrade; needs root

@@ -44,8 +44,8 @@ func zones() ([]*testbed.Zone, error) {
 	return []*testbed.Zone{cluster, external}, errors.Join(clusterErr, externalErr)
 }
 
-// listenerOnly binds the link-local address. A user namespace allows neither eBPF nor, on recent kernels,
-// the rules that redirect to the listener.
+// listenerOnly binds the link-local address. A user namespace allows neither eBPF nor, on recent
+// kernels, the rules that redirect to the listener.
 const listenerOnly = "intercept: {mode: none}\nlisten: [169.254.20.10]\n"
 
 // node is a client and its fake CoreDNS pods: a testbed, or just sockets on loopback.
@@ -99,8 +99,9 @@ func (n *node) publish(service []byte) error {
 	return n.API.SetObjects(service, testbed.NamespaceManifest("shop"), n.client.Manifest("shop", ""))
 }
 
-// terminate does what Kubernetes and kube-proxy do when a DNS pod is deleted: new flows go to the other
-// pods, and existing ones stay. TestIncident in e2e/cluster checks this and remove against the real ones.
+// terminate does what Kubernetes and kube-proxy do when a DNS pod is deleted: new flows go to the
+// other pods, and existing ones stay. TestIncident in e2e/cluster checks this and remove against
+// the real ones.
 func (n *node) terminate(pod *testbed.DNSPod) error {
 	others := slices.DeleteFunc(slices.Clone(n.dns), func(d *testbed.DNSPod) bool { return d == pod })
 	if err := n.DNS.SetEndpoints(testbed.Endpoints(others...)...); err != nil {
@@ -109,7 +110,8 @@ func (n *node) terminate(pod *testbed.DNSPod) error {
 	return n.publish(n.DNS.ManifestWithTerminating(pod.Endpoints()...))
 }
 
-// remove takes a terminating pod out of the EndpointSlices, and deletes the conntrack entries that lead to it.
+// remove takes a terminating pod out of the EndpointSlices, and deletes the conntrack entries that
+// lead to it.
 func (n *node) remove(pod *testbed.DNSPod) error {
 	flows, err := n.Node.Flows()
 	for _, f := range flows {

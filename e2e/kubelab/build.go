@@ -121,8 +121,8 @@ func Build(ctx context.Context, root string, progress io.Writer) (*Programs, err
 }
 
 // BuildKubernetes returns the programs pinned in e2e/tools of the repository at root. Building them
-// takes minutes and is announced on progress. If the environment variable KUBE_BIN names a directory,
-// Kubernetes and etcd come from there.
+// takes minutes and is announced on progress. If the environment variable KUBE_BIN names a
+// directory, Kubernetes and etcd come from there.
 func BuildKubernetes(ctx context.Context, root string, progress io.Writer) (*Programs, error) {
 	root, err := filepath.Abs(root)
 	if err != nil {
@@ -212,7 +212,8 @@ func cachedTools(ctx context.Context, root string, kubernetes bool, progress io.
 	return dir, fillCache(ctx, tools, dir, packages)
 }
 
-// fillCache replaces earlier builds with dir, which appears only once all its programs and images exist.
+// fillCache replaces earlier builds with dir, which appears only once all its programs and images
+// exist.
 func fillCache(ctx context.Context, tools, dir string, packages []string) error {
 	if err := clean(filepath.Dir(dir)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err

@@ -162,7 +162,8 @@ func (c *Cluster) connect(ctx context.Context) (err error) {
 	return err
 }
 
-// generateCredentials generates the API server's certificates and keys, and the administrator's kubeconfig.
+// generateCredentials generates the API server's certificates and keys, and the administrator's
+// kubeconfig.
 func (c *Cluster) generateCredentials() error {
 	var err error
 	c.authority, err = newAuthority()
@@ -267,7 +268,8 @@ func (c *Cluster) DialAPI(ctx context.Context) (net.Conn, error) {
 	return c.controlPlane.Dial(ctx, "tcp", apiServer)
 }
 
-// Kubeconfig returns the administrator's kubeconfig for a relay to the API server at 127.0.0.1:port.
+// Kubeconfig returns the administrator's kubeconfig for a relay to the API server at
+// 127.0.0.1:port.
 func (c *Cluster) Kubeconfig(port int) []byte {
 	return bytes.Replace(c.apiFiles["admin.conf"], []byte(apiServer), fmt.Append(nil, "127.0.0.1:", port), 1)
 }

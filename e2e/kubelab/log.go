@@ -69,7 +69,8 @@ func start(
 	ns *testbed.Namespace, name, path string, args []string, files map[string][]byte, env ...string,
 ) (*Program, error) {
 	p := &Program{Name: name, Log: new(Log)}
-	// A private /run keeps the program's files off the host. The placeholder requests one even without files.
+	// A private /run keeps the program's files off the host. The placeholder requests one even
+	// without files.
 	own := map[string][]byte{".e2e": nil}
 	maps.Copy(own, files)
 	var err error

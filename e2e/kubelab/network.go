@@ -59,8 +59,9 @@ func Output(ctx context.Context, ns *testbed.Namespace, name string, args ...str
 	return string(out), err
 }
 
-// plug connects ns to the fabric with a point-to-point veth pair, whose end in the fabric is called link.
-// The fabric gets routes to the addresses and networks of ns, and ns a default route through the fabric.
+// plug connects ns to the fabric with a point-to-point veth pair, whose end in the fabric is called
+// link. The fabric gets routes to the addresses and networks of ns, and ns a default route through
+// the fabric.
 func (c *Cluster) plug(link string, ns *testbed.Namespace, addrs []netip.Addr, networks ...netip.Prefix) error {
 	var fd *os.File
 	err := ns.Do(func() (err error) {

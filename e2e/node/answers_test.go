@@ -50,8 +50,8 @@ func TestModeSelectsInterceptedAddresses(t *testing.T) {
 	}
 }
 
-// TestNoQuerySlipsPastStubZone queries a zone that CoreDNS does not know, so that every query which slips past
-// dnsguard returns NXDOMAIN.
+// TestNoQuerySlipsPastStubZone queries a zone that CoreDNS does not know, so that every query which
+// slips past dnsguard returns NXDOMAIN.
 func TestNoQuerySlipsPastStubZone(t *testing.T) {
 	t.Parallel()
 	forEachFamily(t, func(t *testing.T, f family) {
@@ -126,8 +126,8 @@ func TestKernelAnswersUntilInvalidated(t *testing.T) {
 	})
 }
 
-// TestRefusalAffectsOnlyItsName checks that REFUSED, from the external resolver or from max_concurrent,
-// affects only the name that was refused.
+// TestRefusalAffectsOnlyItsName checks that REFUSED, from the external resolver or from
+// max_concurrent, affects only the name that was refused.
 func TestRefusalAffectsOnlyItsName(t *testing.T) {
 	t.Parallel()
 	forEachFamily(t, func(t *testing.T, f family) {

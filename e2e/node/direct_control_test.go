@@ -1,6 +1,7 @@
 //go:build linux && (system || long)
 
-// What clients and the resolver notice of direct forwarding, apart from the records. The control is plain CoreDNS.
+// What clients and the resolver notice of direct forwarding, apart from the records. The control is
+// plain CoreDNS.
 
 package node
 
@@ -134,7 +135,8 @@ func TestResolverDropsTheNodesQueries(t *testing.T) {
 		}
 		n.expectCarriedByCoreDNS()
 
-		// The host's queries fail, which is a limit. The pods must not get that failure from the cache.
+		// The host's queries fail, which is a limit. The pods must not get that failure from the
+		// cache.
 		const name = "shared.uncached.example.com."
 		host := clientPath{n.Node.Namespace, "udp"}
 		for range 2 { // a timeout is cached when it recurs
@@ -158,8 +160,8 @@ func TestSlowDirectNamesDuringOutage(t *testing.T) {
 	}
 }
 
-// expectCarriedByCoreDNS checks that dnsguard has asked the resolver, that CoreDNS has answered in its place, and
-// that the counters in docs/guide/eks.md show both.
+// expectCarriedByCoreDNS checks that dnsguard has asked the resolver, that CoreDNS has answered in
+// its place, and that the counters in docs/guide/eks.md show both.
 func (n *eksNode) expectCarriedByCoreDNS() {
 	n.t.Helper()
 	if countUncached(n.t, n.dns...) == 0 {

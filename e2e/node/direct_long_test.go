@@ -12,8 +12,8 @@ import (
 	"github.com/dnsguard/dnsguard/e2e/testbed"
 )
 
-// Names whose servers are dead must not delay the pod's other lookups. At the higher rate they use up its
-// share of the queries in flight.
+// Names whose servers are dead must not delay the pod's other lookups. At the higher rate they use
+// up its share of the queries in flight.
 func TestDirectBesideDeadNames(t *testing.T) {
 	const deadZone, lookups, length = "dead.example.com.", 100, 10 * time.Second
 	for _, rate := range []int{12, 120} {
@@ -35,7 +35,8 @@ func TestDirectBesideDeadNames(t *testing.T) {
 // packetLimit stands for AWS's 1,024 packets a second, at a rate that two cores can exceed.
 const packetLimit = 128
 
-// limitPackets makes the resolver drop what the node, or either CoreDNS pod, sends beyond packetLimit.
+// limitPackets makes the resolver drop what the node, or either CoreDNS pod, sends beyond
+// packetLimit.
 func (n *eksNode) limitPackets() {
 	n.t.Helper()
 	var rules string
@@ -90,7 +91,8 @@ func TestDirectTCPClientBelowPacketLimit(t *testing.T) {
 	})
 }
 
-// A slow name is reinjected early, and so can get CoreDNS's error. It must not fail more often than without dnsguard.
+// A slow name is reinjected early, and so can get CoreDNS's error. It must not fail more often than
+// without dnsguard.
 func TestSlowDirectNamesWhileCoreDNSFails(t *testing.T) {
 	const seconds = 5
 	crash := func(pods int) func(*eksNode) {

@@ -42,8 +42,8 @@ func countUncached(t *testing.T, servers ...*testbed.DNSPod) (sum int) {
 	return sum
 }
 
-// lookUpNew resolves new external names from n.pod, one at a time and with glibc and musl in turn. None may
-// fail or, in a long test, take a second.
+// lookUpNew resolves new external names from n.pod, one at a time and with glibc and musl in turn.
+// None may fail or, in a long test, take a second.
 func (n *node) lookUpNew(count int, pause time.Duration) {
 	n.t.Helper()
 	var failed int

@@ -26,7 +26,8 @@ import (
 // notDirect starts the warning about a root zone that goes to kube-dns after all.
 const notDirect = "external names go through kube-dns despite upstreams"
 
-// corefileWithRules has a rule for one name of each label under uncached.example.com. $STUB is a server.
+// corefileWithRules has a rule for one name of each label under uncached.example.com. $STUB is a
+// server.
 var corefileWithRules = strings.Replace(withPlugin(`
 	hosts {
 		192.0.2.77 hosts.uncached.example.com
@@ -42,7 +43,8 @@ var corefileWithRules = strings.Replace(withPlugin(`
 	forward forward.uncached.example.com $STUB`), "max_concurrent", "except except.uncached.example.com\nmax_concurrent", 1) +
 	"block.uncached.example.com {\nforward . $STUB\n}\n"
 
-// The node's resolver could answer every name in this test, but gets only those that CoreDNS would send it.
+// The node's resolver could answer every name in this test, but gets only those that CoreDNS would
+// send it.
 func TestDirectFollowsTheCorefile(t *testing.T) {
 	t.Parallel()
 	forEachFamily(t, func(t *testing.T, f family) {
@@ -165,7 +167,8 @@ func TestEKSPreset(t *testing.T) {
 	}
 }
 
-// Where served and bypassed clients could disagree about any name, the configuration is not followed.
+// Where served and bypassed clients could disagree about any name, the configuration is not
+// followed.
 func TestRootStaysWithKubeDNS(t *testing.T) {
 	t.Parallel()
 	for name, tt := range map[string]struct {
@@ -265,8 +268,8 @@ func TestResolverRejectsTheNode(t *testing.T) {
 	}
 }
 
-// dnsmasq answers its own names, and nothing else without its uplink. Whether that includes the name of
-// dnsguard's probe depends on its hosts file.
+// dnsmasq answers its own names, and nothing else without its uplink. Whether that includes the
+// name of dnsguard's probe depends on its hosts file.
 func TestAirGappedResolver(t *testing.T) {
 	t.Parallel()
 	const name = "db.internal.example."
@@ -361,8 +364,8 @@ func TestDirectDuringOutage(t *testing.T) {
 	}
 }
 
-// A forwarder on the node, such as systemd-resolved, may send its queries to an intercepted address.
-// They bypass dnsguard, so the forwarder never sees its own query again.
+// A forwarder on the node, such as systemd-resolved, may send its queries to an intercepted
+// address. They bypass dnsguard, so the forwarder never sees its own query again.
 func TestDirectThroughLocalForwarder(t *testing.T) {
 	t.Parallel()
 	const name = "new.uncached.example.com."
@@ -402,7 +405,8 @@ func TestDirectThroughLocalForwarder(t *testing.T) {
 	}
 }
 
-// A daemon that kube-dns has never answered cannot tell an outage from a cut-off, so it serves only the host.
+// A daemon that kube-dns has never answered cannot tell an outage from a cut-off, so it serves only
+// the host.
 func TestStartWhileKubeDNSIsUnreachable(t *testing.T) {
 	t.Parallel()
 	for name, upstreams := range map[string]string{

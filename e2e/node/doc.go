@@ -1,9 +1,10 @@
-// Package node tests the dnsguard binary on a simulated node, as applications use it. The tests need
-// the build tag system or long; ../README.md explains the choice and has an example.
+// Package node tests the dnsguard binary on a simulated node, as applications use it. The tests
+// need the build tag system or long; ../README.md explains the choice and has an example.
 //
 // # Tests
 //
-// A file's name starts with the property that it tests. docs/concepts/how-it-works.md gives the bounds.
+// A file's name starts with the property that it tests. docs/concepts/how-it-works.md gives the
+// bounds.
 //
 //	neverworse  the design goal: never worse than without dnsguard
 //	failopen    fails open
@@ -17,16 +18,17 @@
 //	migration   no answer changes or is lost when dnsguard replaces or joins another cache
 //	direct      all of these, while external names are forwarded past CoreDNS
 //
-// The files named operations cover configuration, startup and removal, and those named platforms other
-// network plugins, proxies and DNS servers. smoke is the system test of "make test", and fixture_test.go
-// checks the fixture without dnsguard. A test file has only helpers that no other file uses.
+// The files named operations cover configuration, startup and removal, and those named platforms
+// other network plugins, proxies and DNS servers. smoke is the system test of "make test", and
+// fixture_test.go checks the fixture without dnsguard. A test file has only helpers that no other
+// file uses.
 //
 // # Fixture
 //
 // A node is a testbed with kube-proxy's rules, an API server, two DNS pods and a client pod.
-// newCoreDNSNode runs real CoreDNS, and newNode fakes that can inject more faults. A node is a control
-// until startCache or start runs a daemon on it. Everything is removed when the test ends, and a failed
-// test prints the daemon's log. "go doc -u" lists the helpers.
+// newCoreDNSNode runs real CoreDNS, and newNode fakes that can inject more faults. A node is a
+// control until startCache or start runs a daemon on it. Everything is removed when the test ends,
+// and a failed test prints the daemon's log. "go doc -u" lists the helpers.
 //
 //	fixture.go               nodes, pods, subtests for controls and IP families, await
 //	fixture_gate.go          the gate's tolerances

@@ -17,8 +17,8 @@ import (
 	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
-// TestFailsOpenOnBusyCore checks that a daemon which gets too little CPU for its load fails open, does so
-// again after a short pause, serves while kube-dns is down, and returns afterwards.
+// TestFailsOpenOnBusyCore checks that a daemon which gets too little CPU for its load fails open,
+// does so again after a short pause, serves while kube-dns is down, and returns afterwards.
 func TestFailsOpenOnBusyCore(t *testing.T) {
 	// The load comes from several pods, because a single one would be throttled instead.
 	const pods, rate = 8, 1000
@@ -85,7 +85,8 @@ func TestFailsOpenOnBusyCore(t *testing.T) {
 	}
 }
 
-// The periodic check of the listener falls into the pause that follows a hang, in which there is no heartbeat.
+// The periodic check of the listener falls into the pause that follows a hang, in which there is no
+// heartbeat.
 func TestHangDoesNotBlameTheFirewall(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
@@ -140,8 +141,8 @@ func TestResumesUnderCPULimit(t *testing.T) {
 	})
 }
 
-// A node moves between an observing and a caching release, in both orders of start and stop. Clients that
-// know only the link-local address lose no query.
+// A node moves between an observing and a caching release, in both orders of start and stop.
+// Clients that know only the link-local address lose no query.
 func TestMoveBetweenReleases(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)

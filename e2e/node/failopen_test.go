@@ -24,7 +24,8 @@ import (
 	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
-// daemonFault is a way in which the daemon stops serving. Package robustness counts what each costs.
+// daemonFault is a way in which the daemon stops serving. Package robustness counts what each
+// costs.
 type daemonFault struct {
 	name     string
 	settings []string
@@ -50,8 +51,9 @@ func daemonFaults() []daemonFault {
 	}
 }
 
-// hang suspends the daemon, and waits until a pod and the host have each resolved a new name. They use
-// TCP, over which glibc connects before the heartbeat has expired and then waits without a timeout.
+// hang suspends the daemon, and waits until a pod and the host have each resolved a new name. They
+// use TCP, over which glibc connects before the heartbeat has expired and then waits without a
+// timeout.
 func (d *daemon) hang() {
 	n := d.n
 	d.t.Helper()
@@ -100,7 +102,8 @@ func TestFailsOpen(t *testing.T) {
 	}
 }
 
-// TestDataplaneFailOpen injects the same faults beside an eBPF dataplane, whose programs must remain.
+// TestDataplaneFailOpen injects the same faults beside an eBPF dataplane, whose programs must
+// remain.
 func TestDataplaneFailOpen(t *testing.T) {
 	t.Parallel()
 	layouts := []dataplaneLayout{ciliumWith(testbed.AtSocket, testbed.VXLAN), ciliumWith(testbed.InTC, testbed.Native)}
@@ -172,7 +175,8 @@ func TestListenerReset(t *testing.T) {
 				if _, _, err := client.ExchangeWithConn(new(dns.Msg).SetQuestion(cachedName, dns.TypeA), c); !errors.Is(err, syscall.ECONNRESET) {
 					t.Errorf("%v to %v: got %v, want a reset", c.LocalAddr(), c.RemoteAddr(), err)
 				}
-				// The listener's socket outlives the reset, and must not keep the port from being reused.
+				// The listener's socket outlives the reset, and must not keep the port from being
+				// reused.
 				client.Net, client.Dialer = "tcp", &net.Dialer{LocalAddr: c.LocalAddr(), Timeout: client.Timeout}
 				if err := errors.Join(c.Close(), paths[i%len(paths)].ns.Do(func() error {
 					_, _, err := client.Exchange(new(dns.Msg).SetQuestion(cachedName, dns.TypeA), c.RemoteAddr().String())
@@ -266,8 +270,8 @@ func TestAnswersWithoutFreeDescriptors(t *testing.T) {
 	}
 }
 
-// TestFailsOpenWithoutEBPF checks that a daemon that may not load eBPF names the remedy, leaves pods on
-// the kube-proxy path, and still serves the host.
+// TestFailsOpenWithoutEBPF checks that a daemon that may not load eBPF names the remedy, leaves
+// pods on the kube-proxy path, and still serves the host.
 func TestFailsOpenWithoutEBPF(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)

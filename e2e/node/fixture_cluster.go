@@ -180,8 +180,8 @@ func (n *node) declareLocal(pods ...*testbed.DNSPod) {
 	})
 }
 
-// setUnready marks DNS pods as unready in the EndpointSlices. They keep answering, and the node's rules keep
-// sending new flows to them.
+// setUnready marks DNS pods as unready in the EndpointSlices. They keep answering, and the node's
+// rules keep sending new flows to them.
 func (n *node) setUnready(pods ...*testbed.DNSPod) {
 	n.t.Helper()
 	n.update(func(c *cluster) {

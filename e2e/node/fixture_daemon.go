@@ -28,8 +28,9 @@ import (
 	"github.com/dnsguard/dnsguard/resolver"
 )
 
-// configuration returns a daemon's configuration file. Each setting is a line of YAML. They are merged
-// into the fixture's defaults in order: mappings key by key, while other values replace the earlier one.
+// configuration returns a daemon's configuration file. Each setting is a line of YAML. They are
+// merged into the fixture's defaults in order: mappings key by key, while other values replace the
+// earlier one.
 func (n *node) configuration(name string, settings ...string) []byte {
 	n.t.Helper()
 	defaults := []string{
@@ -300,7 +301,8 @@ func (n *node) startIf(guarded bool, settings ...string) *daemon {
 }
 
 const (
-	// noAccessCheck keeps a pod's first queries from being bypassed while a slow host delays its probe.
+	// noAccessCheck keeps a pod's first queries from being bypassed while a slow host delays its
+	// probe.
 	noAccessCheck = "intercept: {access: {check: false}}"
 	// shortHeartbeat is for gate tests that wait for the heartbeat to expire.
 	shortHeartbeat = "intercept: {heartbeatTimeout: 5s}"
@@ -404,7 +406,8 @@ func (d *daemon) prime(lookups func()) {
 	})
 }
 
-// awaitState has the node's client pod send misses until interception is in a state such as "outage".
+// awaitState has the node's client pod send misses until interception is in a state such as
+// "outage".
 func (d *daemon) awaitState(state string) {
 	d.t.Helper()
 	await(d.t, "the state "+state, func() bool {
@@ -416,8 +419,8 @@ func (d *daemon) awaitState(state string) {
 	})
 }
 
-// awaitDenied has a pod send queries until dnsguard bypasses them because of a policy. No other denied
-// pod may send any meanwhile.
+// awaitDenied has a pod send queries until dnsguard bypasses them because of a policy. No other
+// denied pod may send any meanwhile.
 func (d *daemon) awaitDenied(pod *testbed.Pod, server netip.AddrPort) {
 	d.t.Helper()
 	denied := func() float64 { return d.metric("dnsguard_intercept_bypassed_total", `reason="denied"`) }
@@ -449,14 +452,15 @@ func (d *daemon) stall(length time.Duration) {
 	d.signal(syscall.SIGCONT)
 }
 
-// freeze stalls the daemon until it pauses. That takes two stalls in a row. A third would keep the daemon
-// late for so long that its heartbeat expires, so each pair is followed by time to recover.
+// freeze stalls the daemon until it pauses. That takes two stalls in a row. A third would keep the
+// daemon late for so long that its heartbeat expires, so each pair is followed by time to recover.
 func (d *daemon) freeze() {
 	d.t.Helper()
 	const length = heartbeatTimeout * 4 / 10
 	slow := func() bool { return strings.Contains(d.get("/readyz"), "daemon-slow") }
 	await(d.t, "a pause", func() bool {
-		// An idle watchdog can sleep through a stall, and an idle pod's lease would expire meanwhile.
+		// An idle watchdog can sleep through a stall, and an idle pod's lease would expire
+		// meanwhile.
 		d.n.tryQuery(d.n.pod, "udp", clusterIP4, "wake.uncached.example.com.", dns.TypeA, length)
 		for range 2 {
 			if slow() { // the request also gives the watchdog time to notice the first stall
@@ -476,7 +480,8 @@ func (d *daemon) remountCorefile(corefile string) {
 	d.awaitLog("applied a change", "Corefile")
 }
 
-// awaitTotalOutage waits until dnsguard considers kube-dns down in each IP family and over each transport.
+// awaitTotalOutage waits until dnsguard considers kube-dns down in each IP family and over each
+// transport.
 func (d *daemon) awaitTotalOutage() {
 	d.t.Helper()
 	d.awaitState("outage")
@@ -486,8 +491,8 @@ func (d *daemon) awaitTotalOutage() {
 	})
 	time.Sleep(resolver.ReinjectAfter) // until the queries that awaitState has left pending are counted
 
-	// A hung CoreDNS leaves the spare TCP connection open, and dnsguard uses that connection until a query has
-	// stalled on it. This question gets a response either way.
+	// A hung CoreDNS leaves the spare TCP connection open, and dnsguard uses that connection until
+	// a query has stalled on it. This question gets a response either way.
 	await(d.t, "the spare connection to fail", func() bool {
 		return d.n.tryQuery(d.n.pod, "udp", clusterIP4, "_grpc_config.cluster.local.", dns.TypeTXT, answerTime) != nil
 	})

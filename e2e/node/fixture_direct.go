@@ -29,14 +29,15 @@ func newDirectNode(t *testing.T, corefile string) *node {
 	return n
 }
 
-// setNameservers sets the node's resolv.conf, for the CoreDNS and dnsguard processes that start afterwards.
+// setNameservers sets the node's resolv.conf, for the CoreDNS and dnsguard processes that start
+// afterwards.
 func (n *node) setNameservers(addrs ...netip.Addr) {
 	n.nameservers = addrs
 	n.resolvConf = testbed.NodeResolvConf(addrs...)
 }
 
-// expectDirect checks that glibc and musl resolve new external names without CoreDNS being asked for them.
-// Each call on a node needs another label.
+// expectDirect checks that glibc and musl resolve new external names without CoreDNS being asked
+// for them. Each call on a node needs another label.
 func (n *node) expectDirect(from *testbed.Namespace, server netip.AddrPort, label string) {
 	n.t.Helper()
 	n.expectRoute(from, server, label, false)
@@ -61,7 +62,8 @@ func (n *node) expectRoute(from *testbed.Namespace, server netip.AddrPort, label
 	}
 }
 
-// expectNoNameOut sends 60 queries for new names, and checks that none is answered or reaches the resolver.
+// expectNoNameOut sends 60 queries for new names, and checks that none is answered or reaches the
+// resolver.
 func (n *node) expectNoNameOut(pod *testbed.Pod, label string) {
 	n.t.Helper()
 	var queries sync.WaitGroup
@@ -79,7 +81,8 @@ func (n *node) expectNoNameOut(pod *testbed.Pod, label string) {
 	queries.Wait()
 }
 
-// eksDomain is the search domain of an EKS node, so a lookup of an external name sends the resolver four queries.
+// eksDomain is the search domain of an EKS node, so a lookup of an external name sends the resolver
+// four queries.
 const eksDomain = "ec2.internal"
 
 func eksCorefile(t *testing.T) string {
@@ -93,8 +96,8 @@ func eksResolvConf(resolver netip.Addr) string {
 	return fmt.Sprintf("search %s\nnameserver %v\n", eksDomain, resolver)
 }
 
-// eksNode is a node with the Corefile and resolv.conf of EKS. Its resolver passes queries on to external,
-// whose zones, faults and counts therefore apply.
+// eksNode is a node with the Corefile and resolv.conf of EKS. Its resolver passes queries on to
+// external, whose zones, faults and counts therefore apply.
 type eksNode struct {
 	*node
 	daemon   *daemon // nil on a control
@@ -140,7 +143,8 @@ type discardingWriter struct{ dns.ResponseWriter }
 
 func (discardingWriter) WriteMsg(*dns.Msg) error { return nil }
 
-// slowNames makes the resolver take 700 ms for the names of lookUpNames, so that they are reinjected early.
+// slowNames makes the resolver take 700 ms for the names of lookUpNames, so that they are
+// reinjected early.
 func (n *eksNode) slowNames() {
 	n.t.Helper()
 	must(n.t, n.external.Server.SetFaults(testbed.Faults{Zone: "example.com.", Delay: 700 * time.Millisecond}))

@@ -10,13 +10,16 @@ import (
 const (
 	// realTime reports whether tests may count losses and compare durations.
 	realTime = false
-	// heartbeatTimeout is the largest that the daemon accepts, so that a stalled host does not pause it.
+	// heartbeatTimeout is the largest that the daemon accepts, so that a stalled host does not
+	// pause it.
 	heartbeatTimeout = 30 * time.Second
 	// clientTimeout is how long a client waits for an answer that must come.
 	clientTimeout = eventually
-	// maxLag is how long dnsguard may return an old answer. It only rules out waiting for a TTL of 30 s.
+	// maxLag is how long dnsguard may return an old answer. It only rules out waiting for a TTL of
+	// 30 s.
 	maxLag = 10 * time.Second
-	// extraQueries is added to limits on upstream queries, for retransmissions and early reinjection.
+	// extraQueries is added to limits on upstream queries, for retransmissions and early
+	// reinjection.
 	extraQueries = 3
 	// parallelTests exceeds Go's default of one per CPU, because the tests mostly wait for timers.
 	parallelTests = 10

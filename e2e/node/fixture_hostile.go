@@ -33,7 +33,8 @@ const (
 	responseFlags = 0x8180 // QR, RD and RA
 	truncatedFlag = 0x0200
 
-	// lastDigit is the offset at which the number ends in a query of a testbed.Load with unique names.
+	// lastDigit is the offset at which the number ends in a query of a testbed.Load with unique
+	// names.
 	lastDigit = headerLen + 8
 )
 

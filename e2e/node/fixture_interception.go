@@ -73,8 +73,8 @@ func (n *node) intercepted(pod *testbed.Pod, server netip.AddrPort) bool {
 	return !tracked()
 }
 
-// awaitIntercepted waits until dnsguard answers the pod's UDP queries to each server. The pod then has
-// a lease, and cachedName is cached. One query would not do: after 300 ms it is reinjected.
+// awaitIntercepted waits until dnsguard answers the pod's UDP queries to each server. The pod then
+// has a lease, and cachedName is cached. One query would not do: after 300 ms it is reinjected.
 func (n *node) awaitIntercepted(pod *testbed.Pod, servers ...netip.AddrPort) {
 	n.t.Helper()
 	for _, server := range servers {
@@ -164,8 +164,8 @@ func (n *node) queryEach(pod *testbed.Pod, servers []netip.AddrPort, rounds int)
 	return answered, n.upstreamQueries() - before
 }
 
-// expectUnserved checks that a pod gets no response for a cached name or a Service, at any address and
-// over either transport.
+// expectUnserved checks that a pod gets no response for a cached name or a Service, at any address
+// and over either transport.
 func (n *node) expectUnserved(pod *testbed.Pod) {
 	var queries sync.WaitGroup
 	for _, server := range n.servers() {
@@ -182,7 +182,8 @@ func (n *node) expectUnserved(pod *testbed.Pod) {
 	queries.Wait()
 }
 
-// awaitCached waits until the pod is served from the cache, at every address and over both transports.
+// awaitCached waits until the pod is served from the cache, at every address and over both
+// transports.
 func (n *node) awaitCached(pod *testbed.Pod) {
 	n.t.Helper()
 	await(n.t, pod.Name+" to be served from the cache", func() bool {
@@ -236,7 +237,8 @@ func (d *daemon) checkRevocation(f family) {
 	}
 }
 
-// lag polls name until it resolves to want, and returns when the last query with another result was sent.
+// lag polls name until it resolves to want, and returns when the last query with another result was
+// sent.
 func (n *node) lag(name, want string) (lag time.Duration) {
 	n.t.Helper()
 	start := time.Now()

@@ -71,7 +71,8 @@ func (p resolvingPod) resolvConf(server netip.AddrPort, options ...string) strin
 	return strings.Replace(testbed.ResolvConf(server.Addr(), p.namespace, options...), "\n", " "+p.nodeDomains+"\n", 1)
 }
 
-// expectLookups resolves names with glibc over UDP and TCP, and with musl. want maps them to their results.
+// expectLookups resolves names with glibc over UDP and TCP, and with musl. want maps them to their
+// results.
 func (n *node) expectLookups(pod resolvingPod, server netip.AddrPort, want map[string]string) {
 	n.t.Helper()
 	for _, client := range []struct {

@@ -111,7 +111,8 @@ func (n *node) hotLoad(pod *testbed.Pod, overTCP bool, rate int, length time.Dur
 	return s
 }
 
-// bystanders sends misses from n.pod and the host, over UDP and TCP. wait fails the test if one is lost.
+// bystanders sends misses from n.pod and the host, over UDP and TCP. wait fails the test if one is
+// lost.
 func (n *node) bystanders(length time.Duration) (wait func()) {
 	n.t.Helper()
 	const rate = 20

@@ -84,7 +84,8 @@ func (n *node) attachedPrograms() int {
 	return count
 }
 
-// denyEgress drops what the node forwards from addr, as a policy engine would, until allow is called.
+// denyEgress drops what the node forwards from addr, as a policy engine would, until allow is
+// called.
 func (n *node) denyEgress(addr netip.Addr) (allow func()) {
 	n.t.Helper()
 	family := "ip"
@@ -218,7 +219,8 @@ func countUDP(t *testing.T, ns *testbed.Namespace, hook, match string) func() ui
 	return countPackets(t, ns, "count_"+hook, hook, "meta l4proto udp "+match)
 }
 
-// countPackets is like countUDP for any protocol. Each counter in a namespace needs a table of its own.
+// countPackets is like countUDP for any protocol. Each counter in a namespace needs a table of its
+// own.
 func countPackets(t *testing.T, ns *testbed.Namespace, table, hook, match string) func() uint64 {
 	nft(t, ns, fmt.Sprintf(`table inet %s { chain c {
 		type filter hook %s priority -400; %s counter

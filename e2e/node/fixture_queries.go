@@ -19,7 +19,8 @@ import (
 	"github.com/dnsguard/dnsguard/e2e/testbed"
 )
 
-// pollTimeout is how long to wait for an answer that need not come. It exceeds the daemon's stale timer.
+// pollTimeout is how long to wait for an answer that need not come. It exceeds the daemon's stale
+// timer.
 const pollTimeout = 2 * time.Second
 
 // query sends one A query from a new socket. It returns an error unless the answer is positive.
@@ -27,8 +28,8 @@ func (n *node) query(from *testbed.Namespace, network string, server netip.AddrP
 	return clientPath{from, network}.query(server, name, clientTimeout)
 }
 
-// answers is like query, but gives up after pollTimeout. A slow host can make it false, so use it only
-// in await, or where there must be no answer.
+// answers is like query, but gives up after pollTimeout. A slow host can make it false, so use it
+// only in await, or where there must be no answer.
 func (n *node) answers(from *testbed.Namespace, network string, server netip.AddrPort, name string) bool {
 	return clientPath{from, network}.query(server, name, pollTimeout) == nil
 }
@@ -49,7 +50,8 @@ func (n *node) tryQuery(
 // isFailure reports whether a result of tryQuery says nothing about the name.
 func isFailure(m *dns.Msg) bool { return m == nil || m.Rcode == dns.RcodeServerFailure }
 
-// answerTime is clientTimeout for a query that may have to wait for the daemon's upstream timeout of 5 s.
+// answerTime is clientTimeout for a query that may have to wait for the daemon's upstream timeout
+// of 5 s.
 const answerTime = clientTimeout + 2*time.Second
 
 // reply sends a query from n.pod and returns the response, with any rcode.

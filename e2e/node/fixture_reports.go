@@ -107,8 +107,8 @@ type diagnosis struct {
 	without  []string // texts of other causes with the same code
 }
 
-// testDiagnoses runs a subtest for each case. It checks all findings, because a wrong one beside the
-// right one misleads too.
+// testDiagnoses runs a subtest for each case. It checks all findings, because a wrong one beside
+// the right one misleads too.
 func testDiagnoses(t *testing.T, cases []diagnosis) {
 	for _, tt := range cases {
 		t.Run(tt.name, func(t *testing.T) {

@@ -87,8 +87,8 @@ func (n *node) publish(records string) {
 // serveDNS serves a handler on an address in the namespace until the test ends.
 func serveDNS(t *testing.T, ns *testbed.Namespace, addr netip.AddrPort, h dns.Handler) {
 	t.Helper()
-	// The address may be that of a server which was just closed. A child that a parallel test has forked holds
-	// a copy of its sockets until it calls execve.
+	// The address may be that of a server which was just closed. A child that a parallel test has
+	// forked holds a copy of its sockets until it calls execve.
 	var pc net.PacketConn
 	var l net.Listener
 	awaitNoError(t, func() (err error) {

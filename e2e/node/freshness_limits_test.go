@@ -16,7 +16,8 @@ import (
 	"github.com/dnsguard/dnsguard/e2e/testbed"
 )
 
-// Without permission to watch all Services, dnsguard is ready, warns, and caches their names for 2 s.
+// Without permission to watch all Services, dnsguard is ready, warns, and caches their names for
+// 2 s.
 func TestServiceWatchForbidden(t *testing.T) {
 	t.Parallel()
 	n := newCoreDNSNode(t, testbed.KubeadmCorefile)
@@ -38,8 +39,8 @@ func TestServiceWatchForbidden(t *testing.T) {
 	await(t, "the warning to clear", func() bool { return !strings.Contains(d.get("/readyz"), "cannot watch Services") })
 }
 
-// While dnsguard's watch is behind without an error, names that are not cached get CoreDNS's answer.
-// Only the siblings of a denied name do not, until one of them is flushed.
+// While dnsguard's watch is behind without an error, names that are not cached get CoreDNS's
+// answer. Only the siblings of a denied name do not, until one of them is flushed.
 func TestStalledWatch(t *testing.T) {
 	t.Parallel()
 	const addr = "10.244.9.3"

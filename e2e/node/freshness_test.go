@@ -76,7 +76,8 @@ func TestFreshness(t *testing.T) {
 		for _, c := range cases {
 			await(t, "CoreDNS to update "+c.name, func() bool { return n.coreDNSReturns(serviceName(c.name), c.after) })
 		}
-		// lag is when the last query with an outdated answer was sent, so a slow host cannot inflate it.
+		// lag is when the last query with an outdated answer was sent, so a slow host cannot
+		// inflate it.
 		control, lag := time.Now(), make([]time.Duration, len(cases))
 		for sent := time.Duration(0); sent <= maxLag; time.Sleep(50 * time.Millisecond) {
 			sent = time.Since(control)
@@ -106,8 +107,8 @@ func TestFreshness(t *testing.T) {
 	})
 }
 
-// With these options of the kubernetes plugin, a name appears and disappears although the addresses of
-// no Service change. The control is CoreDNS, queried directly.
+// With these options of the kubernetes plugin, a name appears and disappears although the addresses
+// of no Service change. The control is CoreDNS, queried directly.
 func TestFreshnessBeyondServices(t *testing.T) {
 	t.Parallel()
 	const addr = "10.96.8.2"
@@ -171,7 +172,8 @@ func TestServiceWatchLost(t *testing.T) {
 			}
 		})
 	}
-	// Only the cache has an ExternalName's addresses. The last known Services would supply a ClusterIP.
+	// Only the cache has an ExternalName's addresses. The last known Services would supply a
+	// ClusterIP.
 	unchanged := map[string]string{"db.pay": "10.96.7.6", "alias.pay": "192.0.2.2"}
 	checkUnchanged := func(when string) {
 		for name, want := range unchanged {
@@ -198,7 +200,8 @@ func TestServiceWatchLost(t *testing.T) {
 // serviceChange is what a Service in the namespace "default" resolves to before and after a change.
 type serviceChange struct{ name, before, after string }
 
-// expectFresh waits for CoreDNS to show the changes, and checks that dnsguard follows within maxLag.
+// expectFresh waits for CoreDNS to show the changes, and checks that dnsguard follows within
+// maxLag.
 func (n *node) expectFresh(changes []serviceChange) {
 	t := n.t
 	t.Helper()
@@ -215,7 +218,8 @@ func (n *node) expectFresh(changes []serviceChange) {
 	}
 }
 
-// dnsguard sees a change long before CoreDNS does, and must not keep the answers that it gets meanwhile.
+// dnsguard sees a change long before CoreDNS does, and must not keep the answers that it gets
+// meanwhile.
 func TestCoreDNSWatchLags(t *testing.T) {
 	t.Parallel()
 	n := newCoreDNSNode(t, testbed.KubeadmCorefile)
@@ -337,7 +341,8 @@ func TestCorefileChangesBelowCut(t *testing.T) {
 	}
 }
 
-// A terminating CoreDNS keeps answering but no longer watches Services, so no flow may stay with it.
+// A terminating CoreDNS keeps answering but no longer watches Services, so no flow may stay with
+// it.
 func TestServiceCreatedDuringLameduck(t *testing.T) {
 	t.Parallel()
 	withControl(t, func(t *testing.T, guarded bool) {

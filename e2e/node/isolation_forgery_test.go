@@ -1,6 +1,7 @@
 //go:build linux && system
 
-// Guarantee: with the configuration in SECURITY.md, a pod that forges responses cannot change a cluster name.
+// Guarantee: with the configuration in SECURITY.md, a pod that forges responses cannot change a
+// cluster name.
 
 package node
 
@@ -21,8 +22,9 @@ import (
 	"github.com/dnsguard/dnsguard/e2e/testbed"
 )
 
-// TestClusterDomainOverTCP has a pod answer every UDP query that dnsguard sends for a Service. The pod is told
-// each port and ID, and CoreDNS's own response is dropped, so the attack succeeds if there is any such query.
+// TestClusterDomainOverTCP has a pod answer every UDP query that dnsguard sends for a Service. The
+// pod is told each port and ID, and CoreDNS's own response is dropped, so the attack succeeds if
+// there is any such query.
 func TestClusterDomainOverTCP(t *testing.T) {
 	t.Parallel()
 	page, err := os.ReadFile(filepath.Join(root, "SECURITY.md"))
@@ -78,7 +80,8 @@ func TestClusterDomainOverTCP(t *testing.T) {
 
 const forgedAddr = "198.51.100.66"
 
-// forgeResponses makes attacker answer, in each IP family, the node's UDP queries for name that reach server.
+// forgeResponses makes attacker answer, in each IP family, the node's UDP queries for name that
+// reach server.
 func (n *node) forgeResponses(attacker, server *testbed.Pod, name string, count *atomic.Int64) {
 	t := n.t
 	t.Helper()

@@ -224,8 +224,8 @@ func (n *node) malformed(t *testing.T, from *testbed.Pod, length time.Duration) 
 	return good
 }
 
-// TestLargeAnswersCauseNoPause has a pod request a cached 60 KB answer faster than the daemon can send
-// it on a busy core. That must not pause the node.
+// TestLargeAnswersCauseNoPause has a pod request a cached 60 KB answer faster than the daemon can
+// send it on a busy core. That must not pause the node.
 func TestLargeAnswersCauseNoPause(t *testing.T) {
 	const name, rate, period = hugeName, 5000, 1500 * time.Millisecond // of bursts of 1 s
 	zone := hugeZone(t)
@@ -333,8 +333,8 @@ func TestMissFloodCausesNoPause(t *testing.T) {
 	d.expectUnpaused()
 }
 
-// TestDeadNameFloodSparesOtherPods has two neighbours fill the packet table with queries that kube-dns never
-// answers. The reinjected queries of one of them pile up behind its bandwidth limit.
+// TestDeadNameFloodSparesOtherPods has two neighbours fill the packet table with queries that
+// kube-dns never answers. The reinjected queries of one of them pile up behind its bandwidth limit.
 func TestDeadNameFloodSparesOtherPods(t *testing.T) {
 	const seconds, floodRate, rate = 6, 4000, 40
 	dead := strings.Repeat("dead.", 40) + "example.com."
@@ -421,7 +421,8 @@ func TestUpstreamUnresponsivePod(t *testing.T) {
 	})
 }
 
-// A lost packet is repaired before the query has to be reinjected, although a neighbour's names are slow.
+// A lost packet is repaired before the query has to be reinjected, although a neighbour's names are
+// slow.
 func TestLostPacketBesideSlowNames(t *testing.T) {
 	n := newCoreDNSNode(t, testbed.KubeadmCorefile)
 	neighbour := n.misses(clusterIP4, "uncached.example.com.", 10, 4)

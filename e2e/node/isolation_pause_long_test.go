@@ -69,9 +69,10 @@ func TestHitsSurviveFlood(t *testing.T) {
 	}
 }
 
-// scaledRequest returns the CPU request, in millicores, with which the daemon handles a fixed number of misses
-// a second on this host. It is at least the manifest's. A slower flood would not do on a slower host: any
-// flood first fills its share of the queries in flight, which must end before the heartbeat expires.
+// scaledRequest returns the CPU request, in millicores, with which the daemon handles a fixed
+// number of misses a second on this host. It is at least the manifest's. A slower flood would not
+// do on a slower host: any flood first fills its share of the queries in flight, which must end
+// before the heartbeat expires.
 func (d *daemon) scaledRequest() int {
 	const (
 		capacity   = 400 // misses a second, five times what the bystanders need

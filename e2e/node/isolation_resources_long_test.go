@@ -132,7 +132,8 @@ func (n *node) flood(length time.Duration, server, http netip.AddrPort) (wait fu
 	}
 }
 
-// writeWithoutReading sends requests on one connection after another, and holds each open for a while.
+// writeWithoutReading sends requests on one connection after another, and holds each open for a
+// while.
 func writeWithoutReading(ctx context.Context, dial func() (net.Conn, error), requests []byte, hold time.Duration) {
 	for ctx.Err() == nil {
 		c, err := dial()
@@ -157,7 +158,8 @@ func (n *node) addAttackers() (pods []*testbed.Pod) {
 	return pods
 }
 
-// fillCaches fills the daemon's cache and, if it intercepts, the kernel's. It needs a hostile upstream.
+// fillCaches fills the daemon's cache and, if it intercepts, the kernel's. It needs a hostile
+// upstream.
 func (d *daemon) fillCaches(server netip.AddrPort) {
 	t := d.t
 	t.Helper()
@@ -201,8 +203,8 @@ func (w *watermark) expectWithin(t *testing.T, group *testenv.MemoryGroup, most 
 	}
 }
 
-// With full caches, ten pods ask for 8,000 names that get no response. Memory stays within its limit,
-// and the excess fails open: every query reaches kube-dns, as on the control.
+// With full caches, ten pods ask for 8,000 names that get no response. Memory stays within its
+// limit, and the excess fails open: every query reaches kube-dns, as on the control.
 func TestUnansweredNames(t *testing.T) {
 	t.Run("control", func(t *testing.T) { newNode(t).askUnansweredNames() })
 	t.Run("dnsguard", func(t *testing.T) {
@@ -249,8 +251,8 @@ func (n *node) askUnansweredNames() {
 	}
 }
 
-// With the limits and settings in docs/reference/requirements.md, full caches and all floods at once
-// fit the memory limit, and the daemon still answers afterwards.
+// With the limits and settings in docs/reference/requirements.md, full caches and all floods at
+// once fit the memory limit, and the daemon still answers afterwards.
 func TestFitsMemoryLimit(t *testing.T) {
 	t.Run("as deployed", func(t *testing.T) { memoryUnderFlood(t, memoryLimit, clusterIP4) })
 	// Without interception, nothing diverts the excess from the listener.
@@ -380,8 +382,8 @@ func TestCompressedAnswers(t *testing.T) {
 	}
 }
 
-// TestSpoofedSourcesKeepStateBounded sends queries from 60,000 addresses. Per-client state must stay
-// bounded, and a new client must still be served.
+// TestSpoofedSourcesKeepStateBounded sends queries from 60,000 addresses. Per-client state must
+// stay bounded, and a new client must still be served.
 func TestSpoofedSourcesKeepStateBounded(t *testing.T) {
 	n := newNode(t)
 	attacker := testenv.AddPod(t, n.Testbed, "attacker")

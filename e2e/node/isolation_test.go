@@ -190,7 +190,8 @@ func TestOneSharePerPod(t *testing.T) {
 	logger.Kill()
 }
 
-// TestSpoofedNeighbour checks that queries from a neighbour's address are attributed to their sender.
+// TestSpoofedNeighbour checks that queries from a neighbour's address are attributed to their
+// sender.
 func TestSpoofedNeighbour(t *testing.T) {
 	t.Parallel()
 	for _, name := range []string{"routed", "gateway", "no Pod object"} {

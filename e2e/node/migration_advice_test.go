@@ -69,7 +69,8 @@ items:
 `
 
 const (
-	// zonalName resolves to the asker's address, as an EFS name depends on the asker's availability zone.
+	// zonalName resolves to the asker's address, as an EFS name depends on the asker's availability
+	// zone.
 	zonalName = "fs.efs.example."
 	// aksBlockedName is denied by a template in the Corefile of AKS, which NodeLocal hides.
 	aksBlockedName = "a.reddog.microsoft.com."
@@ -206,7 +207,8 @@ func (s setUp) follow(advice, corefile string) string {
 	return corefile
 }
 
-// As on Kubespray, NodeLocal has only its link-local address, so clients of the ClusterIP meet CoreDNS's rules.
+// As on Kubespray, NodeLocal has only its link-local address, so clients of the ClusterIP meet
+// CoreDNS's rules.
 func TestMigrateKeepsCoreDNSRules(t *testing.T) {
 	t.Parallel()
 	n, stub := newMigratingNode(t)
@@ -246,7 +248,8 @@ func TestMigrateKeepsCoreDNSRules(t *testing.T) {
 	}
 }
 
-// NodeLocal keeps the resolver's order. dnsguard rotates, except in a zone that is set up as the advice says.
+// NodeLocal keeps the resolver's order. dnsguard rotates, except in a zone that is set up as the
+// advice says.
 func TestMigrateRotatesLikeCoreDNS(t *testing.T) {
 	t.Parallel()
 	n := newDirectNode(t, testbed.KubeadmCorefile+"ordered.test {\ncache 30\nforward . /etc/resolv.conf\n}\n")
@@ -274,7 +277,8 @@ func TestMigrateRotatesLikeCoreDNS(t *testing.T) {
 	}
 }
 
-// migrate runs the command for n.corefile and NodeLocal's, which addresses kube-dns by its first pod.
+// migrate runs the command for n.corefile and NodeLocal's, which addresses kube-dns by its first
+// pod.
 func (n *node) migrate(nodeLocal string, flags ...string) (config, advice string, err error) {
 	n.t.Helper()
 	plugin := buildOnce(n.t, "plugin", func(ctx context.Context) (string, error) {
@@ -291,7 +295,8 @@ func (n *node) migrate(nodeLocal string, flags ...string) (config, advice string
 	return string(stdout), stderr.String(), err
 }
 
-// migrationAnswers returns what glibc and musl get for the names that the set-ups affect, and one PTR record.
+// migrationAnswers returns what glibc and musl get for the names that the set-ups affect, and one
+// PTR record.
 func (n *node) migrationAnswers(server netip.AddrPort) map[string]string {
 	n.t.Helper()
 	answers := map[string]string{}
@@ -306,7 +311,8 @@ func (n *node) migrationAnswers(server netip.AddrPort) map[string]string {
 	return answers
 }
 
-// serveAnyName runs a resolver that answers with its own addresses, so that an answer shows its source.
+// serveAnyName runs a resolver that answers with its own addresses, so that an answer shows its
+// source.
 func serveAnyName(t *testing.T, pod *testbed.Pod) {
 	t.Helper()
 	serveDNS(t, pod.Namespace, pod.Endpoints()[0], dns.HandlerFunc(func(w dns.ResponseWriter, query *dns.Msg) {

@@ -11,8 +11,8 @@ import (
 	"github.com/dnsguard/dnsguard/e2e/testbed"
 )
 
-// TestCorefileTurnsAAAAOff compares lookups through dnsguard with those at a CoreDNS pod that is not an
-// endpoint. They must agree even where the line breaks a client, as NXDOMAIN does musl.
+// TestCorefileTurnsAAAAOff compares lookups through dnsguard with those at a CoreDNS pod that is
+// not an endpoint. They must agree even where the line breaks a client, as NXDOMAIN does musl.
 func TestCorefileTurnsAAAAOff(t *testing.T) {
 	t.Parallel()
 	for name, line := range map[string]string{

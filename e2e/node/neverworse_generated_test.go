@@ -30,10 +30,12 @@ type comparedCorefile struct {
 	name, text string
 	// cuts is whether ordinary search steps can be answered without forwarding them.
 	cuts bool
-	// addsSOA is whether a negative AAAA response may have the zone's SOA record where a template sends none.
+	// addsSOA is whether a negative AAAA response may have the zone's SOA record where a template
+	// sends none.
 	addsSOA bool
-	// up and down list names, relative to cluster.local, that get a wrong answer if dnsguard ignores
-	// the Corefile: those in up from a cut, and those in down from the watch, during the outage.
+	// up and down list names, relative to cluster.local, that get a wrong answer if dnsguard
+	// ignores the Corefile: those in up from a cut, and those in down from the watch, during the
+	// outage.
 	up, down string
 }
 
@@ -98,8 +100,8 @@ func comparedCorefiles() []comparedCorefile {
 
 // TestSameAsCoreDNS compares dnsguard's responses for generated Services and names with those of a
 // CoreDNS pod that is not an endpoint: first while kube-dns is up, and then while it is down. In
-// the outage a query may fail, but it may not get a different answer. The exception is a negative answer
-// for AAAA that follows from the one for A.
+// the outage a query may fail, but it may not get a different answer. The exception is a negative
+// answer for AAAA that follows from the one for A.
 func TestSameAsCoreDNS(t *testing.T) {
 	t.Parallel()
 	for i, c := range comparedCorefiles() {

@@ -35,8 +35,8 @@ func (n *node) resolveNewNames(count int) (failed int, median time.Duration) {
 	return len(slices.DeleteFunc(results, func(r string) bool { return r == uncachedAddr })), took[count/2]
 }
 
-// The node reaches one of four CoreDNS pods, and its pods reach all. No lookup fails, whether or not
-// dnsguard can notice that.
+// The node reaches one of four CoreDNS pods, and its pods reach all. No lookup fails, whether or
+// not dnsguard can notice that.
 func TestPartialCutOff(t *testing.T) {
 	t.Parallel()
 	for name, settings := range map[string]string{
@@ -120,7 +120,8 @@ func TestFirstQueryToSlowKubeDNS(t *testing.T) {
 	}
 }
 
-// TestSlowCoreDNSFailsNoQuery checks that no query fails if CoreDNS is slower than the probes' timeout.
+// TestSlowCoreDNSFailsNoQuery checks that no query fails if CoreDNS is slower than the probes'
+// timeout.
 func TestSlowCoreDNSFailsNoQuery(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
@@ -201,8 +202,8 @@ func testSecondResponse(t *testing.T, client libcClient, guarded bool) {
 	}
 }
 
-// A resolver behind CoreDNS takes 0.9 s. It gets each client's query, which is reinjected early, and
-// dnsguard's. Until its first response it also gets retransmissions, within the pod's budget.
+// A resolver behind CoreDNS takes 0.9 s. It gets each client's query, which is reinjected early,
+// and dnsguard's. Until its first response it also gets retransmissions, within the pod's budget.
 func TestUpstreamSlowResolver(t *testing.T) {
 	t.Parallel()
 	n := newCoreDNSNode(t, testbed.KubeadmCorefile)
@@ -242,8 +243,8 @@ func TestNamesThatAlwaysFail(t *testing.T) {
 	})
 }
 
-// Pods send 96 queries a second, and CoreDNS or its resolver accepts 80 packets. CoreDNS repeats a query
-// that the resolver has dropped, so only there do dnsguard's retransmissions waste capacity.
+// Pods send 96 queries a second, and CoreDNS or its resolver accepts 80 packets. CoreDNS repeats a
+// query that the resolver has dropped, so only there do dnsguard's retransmissions waste capacity.
 func TestPacketLimit(t *testing.T) {
 	testenv.Require(t)
 	const pods, rate, seconds = 4, 24, 12

@@ -62,7 +62,8 @@ func TestVeryLargeServices(t *testing.T) {
 		if got != want || err != nil {
 			t.Errorf("%d pods: got %d targets and the error %v, want %d", pods, got, err, want)
 		}
-		// dnsguard asks over both transports for each of the client's two queries, and may retransmit a slow one.
+		// dnsguard asks over both transports for each of the client's two queries, and may
+		// retransmit a slow one.
 		if realTime && sent > 3*controlQueries {
 			t.Errorf("%d pods: CoreDNS got %d queries, and %d from the control", pods, sent, controlQueries)
 		}
@@ -78,7 +79,8 @@ func TestVeryLargeServices(t *testing.T) {
 	})
 }
 
-// newNodeWithSizedAnswers returns a node on which the TXT records of SIZE.ANYTHING.sized.test. take SIZE bytes with EDNS.
+// newNodeWithSizedAnswers returns a node on which the TXT records of SIZE.ANYTHING.sized.test. take
+// SIZE bytes with EDNS.
 func newNodeWithSizedAnswers(t *testing.T) *node {
 	t.Helper()
 	n := newCoreDNSNodeWithoutPods(t, testbed.KubeadmCorefile)

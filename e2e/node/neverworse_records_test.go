@@ -130,8 +130,9 @@ func serveEDNS(w dns.ResponseWriter, q *dns.Msg) {
 }
 
 // TestEDNSOptions checks that cookies and client subnets work the same while dnsguard starts and
-// crashes. CoreDNS passes both through in a block without the cache plugin. The options are
-// checked directly because older versions of c-ares do not use cookies (docs/design/truncation-and-edns.md).
+// crashes. CoreDNS passes both through in a block without the cache plugin. The options are checked
+// directly because older versions of c-ares do not use cookies
+// (docs/design/truncation-and-edns.md).
 func TestEDNSOptions(t *testing.T) {
 	t.Parallel()
 	forEachFamily(t, func(t *testing.T, f family) {

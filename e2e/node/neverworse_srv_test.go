@@ -38,7 +38,8 @@ func (n *node) querySRV(from *testbed.Namespace, name string, buffer uint16) srv
 	return shape
 }
 
-// A client that reads the targets' addresses from the additional section needs TC if any is missing.
+// A client that reads the targets' addresses from the additional section needs TC if any is
+// missing.
 func TestSRVAnswersOfEverySize(t *testing.T) {
 	t.Parallel()
 	const maxPods = 100
@@ -56,7 +57,8 @@ func TestSRVAnswersOfEverySize(t *testing.T) {
 	n.awaitCut(serviceName("org"))
 	n.expectUncached(control)
 
-	// The daemon answers the host, and the pod's first query. The kernel answers later ones if they are small.
+	// The daemon answers the host, and the pod's first query. The kernel answers later ones if they
+	// are small.
 	clients := []*testbed.Namespace{n.Node.Namespace, n.pod.Namespace, n.pod.Namespace}
 	for size := 1; size <= maxPods; size++ {
 		name := "_http._tcp." + serviceName(fmt.Sprintf("set%03d", size))

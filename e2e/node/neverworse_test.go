@@ -23,8 +23,8 @@ import (
 	"github.com/dnsguard/dnsguard/e2e/testbed"
 )
 
-// TestCutOffNodeBypassesPods breaks only the node's path to CoreDNS. Stale answers would then be worse than no
-// cache, so pods must be bypassed.
+// TestCutOffNodeBypassesPods breaks only the node's path to CoreDNS. Stale answers would then be
+// worse than no cache, so pods must be bypassed.
 func TestCutOffNodeBypassesPods(t *testing.T) {
 	t.Parallel()
 	forEachFamily(t, func(t *testing.T, f family) {
@@ -54,13 +54,14 @@ func TestCutOffNodeBypassesPods(t *testing.T) {
 	})
 }
 
-// TestEarlyReinjection drops the node's queries for one name, which health checks cannot notice. The
-// pod's own query must reach kube-dns while dnsguard is still trying.
+// TestEarlyReinjection drops the node's queries for one name, which health checks cannot notice.
+// The pod's own query must reach kube-dns while dnsguard is still trying.
 func TestEarlyReinjection(t *testing.T) {
 	t.Parallel()
 	n := newCoreDNSNode(t, testbed.KubeadmCorefile)
 	d := n.startCache(noAccessCheck)
-	// The question starts 20 bytes into the datagram. TCP is dropped because dnsguard would fall back to it.
+	// The question starts 20 bytes into the datagram. TCP is dropped because dnsguard would fall
+	// back to it.
 	nft(t, n.Node.Namespace, fmt.Sprintf(`table inet loss { chain output {
 		type filter hook output priority 0; udp dport 53 @th,160,40 0x04%x drop; tcp dport 53 drop
 	}; }`, "lost"))
@@ -73,7 +74,8 @@ func TestEarlyReinjection(t *testing.T) {
 	})
 }
 
-// TestPodsResolveIfCoreDNSRejectsNode checks that pods keep their DNS if CoreDNS rejects the node's queries.
+// TestPodsResolveIfCoreDNSRejectsNode checks that pods keep their DNS if CoreDNS rejects the node's
+// queries.
 func TestPodsResolveIfCoreDNSRejectsNode(t *testing.T) {
 	t.Parallel()
 	acl := func(zone string) string {
@@ -158,8 +160,8 @@ func TestLostPacketAfterFault(t *testing.T) {
 	}
 }
 
-// Cluster names reach CoreDNS over UDP, and the names that it forwards over the client's transport. The
-// node keeps one spare connection.
+// Cluster names reach CoreDNS over UDP, and the names that it forwards over the client's transport.
+// The node keeps one spare connection.
 func TestUpstreamTransports(t *testing.T) {
 	t.Parallel()
 	n := newCoreDNSNode(t, testbed.KubeadmCorefile, func(c *cluster) {

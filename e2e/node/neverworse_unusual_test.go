@@ -17,8 +17,8 @@ import (
 	"github.com/dnsguard/dnsguard/e2e/testbed"
 )
 
-// TestUnusualQueries compares the responses with those on the same node before dnsguard starts. Only a
-// client that cannot be reinjected may get an error from dnsguard instead.
+// TestUnusualQueries compares the responses with those on the same node before dnsguard starts.
+// Only a client that cannot be reinjected may get an error from dnsguard instead.
 func TestUnusualQueries(t *testing.T) {
 	t.Parallel()
 	// With CoreDNS's cache, a response would depend on the queries before it.
@@ -63,8 +63,8 @@ func TestUnusualQueries(t *testing.T) {
 	}
 }
 
-// TestUnsupportedQueryIsBypassed checks that such a query is reported like any other bypassed one, and
-// that a policy applies to it at once, even if the pod still has a lease.
+// TestUnsupportedQueryIsBypassed checks that such a query is reported like any other bypassed one,
+// and that a policy applies to it at once, even if the pod still has a lease.
 func TestUnsupportedQueryIsBypassed(t *testing.T) {
 	t.Parallel()
 	n := newCoreDNSNode(t, testbed.KubeadmCorefile)

@@ -14,11 +14,13 @@ import (
 
 const (
 	stuckWarning = `level=WARN msg="still not ready"`
-	// settleTime covers the daemon's first periodic checks, which can warn after it has become ready.
+	// settleTime covers the daemon's first periodic checks, which can warn after it has become
+	// ready.
 	settleTime = 3 * time.Second
 )
 
-// timedWarning matches the warnings that follow from a timeout, and so are correct on a stalled host.
+// timedWarning matches the warnings that follow from a timeout, and so are correct on a stalled
+// host.
 var timedWarning = regexp.MustCompile(`code=(daemon-slow|upstream-down|node-cut-off|` +
 	`socket-unavailable subject=http|fail-open-failed subject=probe|listener-unavailable .*timeout)`)
 
@@ -68,7 +70,8 @@ func TestHandoverLogsNoWarning(t *testing.T) {
 	second.checkNoWarning(launched)
 }
 
-// newHealthyNode returns a node on which the daemon can read the Corefile and drop its capabilities.
+// newHealthyNode returns a node on which the daemon can read the Corefile and drop its
+// capabilities.
 func newHealthyNode(t *testing.T) *node {
 	t.Helper()
 	n := newNode(t)
@@ -77,7 +80,8 @@ func newHealthyNode(t *testing.T) *node {
 	return n
 }
 
-// checkNoWarning fails the test for each warning or error in the log, unless a slow host explains it.
+// checkNoWarning fails the test for each warning or error in the log, unless a slow host explains
+// it.
 func (d *daemon) checkNoWarning(launched time.Time) {
 	d.t.Helper()
 	slowStart := time.Since(launched) >= finding.StuckAfter

@@ -157,8 +157,8 @@ func (d *daemon) checkLoggedOnce(message string) {
 	}
 }
 
-// Each of these lists may hold a reason not to intercept, so the daemon waits for them indefinitely.
-// The link-local address leads to kube-dns meanwhile.
+// Each of these lists may hold a reason not to intercept, so the daemon waits for them
+// indefinitely. The link-local address leads to kube-dns meanwhile.
 func TestAwaitsLists(t *testing.T) {
 	t.Parallel()
 	daemons := map[string]*daemon{}
@@ -189,7 +189,8 @@ func TestAwaitsLists(t *testing.T) {
 	}
 }
 
-// In link-local mode, pods have no other nameserver. A rollout must stop while nothing serves an address.
+// In link-local mode, pods have no other nameserver. A rollout must stop while nothing serves an
+// address.
 func TestUnreadyUntilLinkLocalIsServed(t *testing.T) {
 	t.Parallel()
 	for name, tt := range map[string]struct {
@@ -329,7 +330,8 @@ func (d *daemon) capabilities() (all capability.Set) {
 	return all
 }
 
-// provokePurge stops interception, kills a DNS pod that clients are pinned to, and waits for the guard.
+// provokePurge stops interception, kills a DNS pod that clients are pinned to, and waits for the
+// guard.
 func (n *node) provokePurge(d *daemon) {
 	n.t.Helper()
 	n.update(func(c *cluster) { c.annotations = `dnsguard.io/intercept: "false"` })
@@ -340,8 +342,8 @@ func (n *node) provokePurge(d *daemon) {
 	await(n.t, "a purge", func() bool { return d.metric("dnsguard_guard_deleted_total") > 0 })
 }
 
-// TestCapabilities starts the daemon with the manifest's user and capabilities, and does everything that
-// needs privileges after it has dropped them.
+// TestCapabilities starts the daemon with the manifest's user and capabilities, and does everything
+// that needs privileges after it has dropped them.
 func TestCapabilities(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
@@ -357,7 +359,8 @@ func TestCapabilities(t *testing.T) {
 	defer d.stop()
 	kept := d.capabilities()
 	t.Logf("Linux %d.%d: %v", version>>16, version>>8&0xff, kept)
-	// Before Linux 5.19 (commit c8644cd0efe7), kernel.unprivileged_bpf_disabled also applies to open maps.
+	// Before Linux 5.19 (commit c8644cd0efe7), kernel.unprivileged_bpf_disabled also applies to
+	// open maps.
 	if old := version < 5<<16|19<<8; kept != capability.NetAdmin && (!old || kept != capability.NetAdmin|capability.BPF) {
 		t.Errorf("the daemon has kept %v", kept)
 	}
@@ -456,8 +459,8 @@ func TestWithoutPods(t *testing.T) {
 	}
 }
 
-// A connection that precedes kube-proxy's rules keeps a conntrack entry without DNAT. A mark stands for that
-// here, because the fake API server has no ClusterIP.
+// A connection that precedes kube-proxy's rules keeps a conntrack entry without DNAT. A mark stands
+// for that here, because the fake API server has no ClusterIP.
 func TestStartBeforeKubeProxy(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)

@@ -1,6 +1,7 @@
 //go:build linux && system
 
-// Guarantee: a lookup whose address is known finishes in an outage, also if its client asks a companion question.
+// Guarantee: a lookup whose address is known finishes in an outage, also if its client asks a
+// companion question.
 
 package node
 
@@ -60,7 +61,8 @@ func TestGRPCConnectsDuringOutage(t *testing.T) {
 	})
 }
 
-// With ndots:2, glibc first tries a name such as db.pay.svc as given. Nobody on the node has looked it up.
+// With ndots:2, glibc first tries a name such as db.pay.svc as given. Nobody on the node has looked
+// it up.
 func TestLowNdotsDuringOutage(t *testing.T) {
 	t.Parallel()
 	for name, settings := range map[string][]string{"through CoreDNS": nil, "direct": {directRoot}} {
@@ -73,7 +75,8 @@ func TestLowNdotsDuringOutage(t *testing.T) {
 				fail(n)
 				d.awaitTotalOutage()
 
-				// The new pod is first, because the other one's direct answer would be cached for it.
+				// The new pod is first, because the other one's direct answer would be cached for
+				// it.
 				pods := []*testbed.Pod{n.addAttachedPod("default/new"), n.pod}
 				bypassed := d.metric("dnsguard_intercept_bypassed_total", "upstream_unusable")
 				for _, pod := range pods {
@@ -135,7 +138,8 @@ func TestNamesCachedOnlyForADuringOutage(t *testing.T) {
 	})
 }
 
-// The daemon sees one query a second for each stale answer, and the kernel repeats it for the others.
+// The daemon sees one query a second for each stale answer, and the kernel repeats it for the
+// others.
 func TestKernelRepeatsStaleAnswers(t *testing.T) {
 	t.Parallel()
 	n := newCoreDNSNode(t, testbed.KubeadmCorefile)

@@ -24,8 +24,8 @@ import (
 	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
-// TestHungEndpointLosesNoQuery checks that no query is lost while one of two endpoints is unresponsive:
-// neither the first query of a pod, nor TCP, nor a miss from the host network.
+// TestHungEndpointLosesNoQuery checks that no query is lost while one of two endpoints is
+// unresponsive: neither the first query of a pod, nor TCP, nor a miss from the host network.
 func TestHungEndpointLosesNoQuery(t *testing.T) {
 	t.Parallel()
 	forEachFamily(t, func(t *testing.T, f family) {
@@ -55,7 +55,8 @@ func TestHungEndpointLosesNoQuery(t *testing.T) {
 	})
 }
 
-// One of two DNS pods returns SERVFAIL for everything. No lookup fails, and the status names that pod.
+// One of two DNS pods returns SERVFAIL for everything. No lookup fails, and the status names that
+// pod.
 func TestUpstreamFailingPod(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
@@ -72,7 +73,8 @@ func TestUpstreamFailingPod(t *testing.T) {
 	}
 }
 
-// What resolved before survives an outage, also if one IP family was already broken or the daemon stalls.
+// What resolved before survives an outage, also if one IP family was already broken or the daemon
+// stalls.
 func TestOutageAfterOtherTrouble(t *testing.T) {
 	t.Parallel()
 	dropIPv6 := func(n *node, match string) {
@@ -142,7 +144,8 @@ func TestProbesDuringOutage(t *testing.T) {
 	time.Sleep(5*time.Second - time.Since(start))
 	perSecond := float64(n.count("cluster.local", dns.TypeSOA)-before) / time.Since(start).Seconds()
 	t.Logf("%.1f probes a second", perSecond)
-	// A poll is two probes. With jitter, 5 s can hold seven polls of the lead path and one of each other.
+	// A poll is two probes. With jitter, 5 s can hold seven polls of the lead path and one of each
+	// other.
 	const most = 2 * (7 + 3) / 5.0
 	if perSecond == 0 || perSecond > most {
 		t.Errorf("want some, and at most %v", most)
@@ -267,8 +270,8 @@ func assuredFlow(t *testing.T, src, dst netip.AddrPort) netlink.Message {
 	return m
 }
 
-// TestDataplaneCaches follows a pod from its first query through a hang of one CoreDNS pod, and then
-// of both.
+// TestDataplaneCaches follows a pod from its first query through a hang of one CoreDNS pod, and
+// then of both.
 func TestDataplaneCaches(t *testing.T) {
 	t.Parallel()
 	forEachDataplane(t, func(t *testing.T, l dataplaneLayout, guarded bool) {
@@ -292,7 +295,8 @@ func TestDataplaneCaches(t *testing.T) {
 			return worst
 		}
 
-		// How many queries are bypassed during the first probe would otherwise depend on the machine's load.
+		// How many queries are bypassed during the first probe would otherwise depend on the
+		// machine's load.
 		for _, f := range n.families() {
 			must(t, n.query(n.pod.Namespace, "udp", f.clusterIP, cachedName))
 		}
@@ -340,7 +344,8 @@ func TestDataplaneCaches(t *testing.T) {
 	})
 }
 
-// TestIstioLosesCoreDNSPod checks that a pod with Istio's sidecar loses no query when a CoreDNS pod dies.
+// TestIstioLosesCoreDNSPod checks that a pod with Istio's sidecar loses no query when a CoreDNS pod
+// dies.
 func TestIstioLosesCoreDNSPod(t *testing.T) {
 	t.Parallel()
 	for _, captureDNS := range []bool{true, false} {
@@ -400,8 +405,8 @@ func (n *node) meshLoad(server netip.AddrPort, event func()) (failed, sent int) 
 	return failed, sent
 }
 
-// TestSilentResolver repeats a known lookup whose last three search steps go to a resolver that does not
-// respond. Only the first lookup may wait for the stale timer.
+// TestSilentResolver repeats a known lookup whose last three search steps go to a resolver that
+// does not respond. Only the first lookup may wait for the stale timer.
 func TestSilentResolver(t *testing.T) {
 	t.Parallel()
 	for _, libc := range []testbed.Libc{testbed.Glibc, testbed.Musl} {
@@ -437,7 +442,8 @@ func TestSilentResolver(t *testing.T) {
 	}
 }
 
-// Connections beyond the listener's limit normally go to kube-dns, which would fail them in an outage.
+// Connections beyond the listener's limit normally go to kube-dns, which would fail them in an
+// outage.
 func TestIdleConnectionsInOutage(t *testing.T) {
 	const hoarders, connsEach, lookups = 3, 100, 20
 	n := newCoreDNSNode(t, testbed.KubeadmCorefile)
@@ -534,8 +540,9 @@ func TestCacheFloodBeforeOutage(t *testing.T) {
 	}
 }
 
-// In an outage, the queries that were kernel hits all reach the daemon. The load is that of the benchmark's
-// mesh: 100 sidecars make 1,000 lookups a second, each with its search steps and both address types.
+// In an outage, the queries that were kernel hits all reach the daemon. The load is that of the
+// benchmark's mesh: 100 sidecars make 1,000 lookups a second, each with its search steps and both
+// address types.
 func TestMeshInOutage(t *testing.T) {
 	const pods, hosts, lookupsPerPod, seconds, steps = 100, 50, 10, 15, 4
 	group := testenv.NewCPUGroup(t)
@@ -584,8 +591,8 @@ func TestMeshInOutage(t *testing.T) {
 	}
 }
 
-// TestOutageOnBusyCore has the load of a mesh node, on which the daemon gets no more CPU than it requests.
-// That is enough in an outage only because the kernel repeats stale answers.
+// TestOutageOnBusyCore has the load of a mesh node, on which the daemon gets no more CPU than it
+// requests. That is enough in an outage only because the kernel repeats stale answers.
 func TestOutageOnBusyCore(t *testing.T) {
 	const pods, names, rate, seconds = 10, 100, 4000, 8 // the queries of 1,000 lookups a second with ndots:5
 	const ttl = 5

@@ -42,8 +42,8 @@ func TestKnownNameDuringOutage(t *testing.T) {
 	})
 }
 
-// TestSurvivesCoreDNSOutage checks that what getaddrinfo resolved before a total outage still resolves
-// after all TTLs and leases have expired. That takes stale NXDOMAINs for the search list.
+// TestSurvivesCoreDNSOutage checks that what getaddrinfo resolved before a total outage still
+// resolves after all TTLs and leases have expired. That takes stale NXDOMAINs for the search list.
 func TestSurvivesCoreDNSOutage(t *testing.T) {
 	t.Parallel()
 	hang := func(n *node) { must(n.t, n.dns[0].Hang()); must(n.t, n.dns[1].Hang()) }
@@ -85,8 +85,8 @@ func TestSurvivesCoreDNSOutage(t *testing.T) {
 	}
 }
 
-// TestSurvivesDeadForwarder kills the resolver behind CoreDNS while a neighbour queries new names. An
-// expired name must be served stale. CoreDNS itself is healthy, so leases must still be revoked.
+// TestSurvivesDeadForwarder kills the resolver behind CoreDNS while a neighbour queries new names.
+// An expired name must be served stale. CoreDNS itself is healthy, so leases must still be revoked.
 func TestSurvivesDeadForwarder(t *testing.T) {
 	t.Parallel()
 	forEachFamily(t, func(t *testing.T, f family) {
@@ -156,7 +156,8 @@ func TestListenerServesStaleInOutage(t *testing.T) {
 	}
 }
 
-// With serve_stale, CoreDNS answers with TTL 0 whenever a name is queried less often than it expires.
+// With serve_stale, CoreDNS answers with TTL 0 whenever a name is queried less often than it
+// expires.
 func TestOutageAfterServeStale(t *testing.T) {
 	t.Parallel()
 	const ttl = time.Second
@@ -231,7 +232,8 @@ func TestExternalNameWithFailingResolver(t *testing.T) {
 	})
 }
 
-// If that NODATA is all that dnsguard has seen of the name, it must not be served in a later outage.
+// If that NODATA is all that dnsguard has seen of the name, it must not be served in a later
+// outage.
 func TestExternalNameNeverResolved(t *testing.T) {
 	t.Parallel()
 	n := newCoreDNSNode(t, testbed.KubeadmCorefile, func(c *cluster) {
@@ -304,7 +306,8 @@ func TestPortChangeDuringOutage(t *testing.T) {
 	}
 }
 
-// CoreDNS rejects a broken Corefile on reload and keeps running. Its pods crash when they next restart.
+// CoreDNS rejects a broken Corefile on reload and keeps running. Its pods crash when they next
+// restart.
 func TestBrokenCorefile(t *testing.T) {
 	t.Parallel()
 	n := newCoreDNSNode(t, testbed.KubeadmCorefile)
@@ -343,7 +346,8 @@ func TestBrokenCorefile(t *testing.T) {
 	n.expectUnserved(denied)
 }
 
-// CoreDNS keeps its configuration after a syntax error, and no new replica can start to take more load.
+// CoreDNS keeps its configuration after a syntax error, and no new replica can start to take more
+// load.
 func TestCorefileSyntaxError(t *testing.T) {
 	t.Parallel()
 	n := newCoreDNSNode(t, testbed.KubeadmCorefile)
@@ -366,8 +370,8 @@ func TestCorefileSyntaxError(t *testing.T) {
 	}
 }
 
-// forEachOutage runs test as parallel subtests for the two ways in which CoreDNS fails while its pods
-// remain endpoints. Calling fail makes all of a node's DNS pods fail.
+// forEachOutage runs test as parallel subtests for the two ways in which CoreDNS fails while its
+// pods remain endpoints. Calling fail makes all of a node's DNS pods fail.
 func forEachOutage(t *testing.T, test func(t *testing.T, fail func(*node))) {
 	t.Helper()
 	faults := map[string]func(*testbed.DNSPod) error{
@@ -426,8 +430,8 @@ func TestNewServicesDuringOutage(t *testing.T) {
 	})
 }
 
-// TestAnswersFromWatch checks that the watch's answers are marked as stale and not stored, and which
-// names and pods get none.
+// TestAnswersFromWatch checks that the watch's answers are marked as stale and not stored, and
+// which names and pods get none.
 func TestAnswersFromWatch(t *testing.T) {
 	t.Parallel()
 	const timeout = 3 * time.Second // well beyond the stale timer
@@ -487,7 +491,8 @@ func isFromWatch(m *dns.Msg) bool {
 	return len(records) == 1 && records[0].Header().Ttl == 5 && stale
 }
 
-// lookUpWithNodeDomain resolves name in one attempt, with node.example at the end of the search list.
+// lookUpWithNodeDomain resolves name in one attempt, with node.example at the end of the search
+// list.
 func (n *node) lookUpWithNodeDomain(libc testbed.Libc, name, timeout string) string {
 	n.t.Helper()
 	resolvConf := testbed.ResolvConf(clusterIP4.Addr(), "default", timeout, "attempts:1")
@@ -536,7 +541,8 @@ func TestFailingSearchDomainDuringOutage(t *testing.T) {
 		}
 		check := func(when string) {
 			t.Helper()
-			// The stub is killed before glibc's timeout, so a lookup that waits for it fails the test.
+			// The stub is killed before glibc's timeout, so a lookup that waits for it fails the
+			// test.
 			if got := lookUp("timeout:30"); got != addr {
 				t.Errorf("%s: got %s, want %s", when, got, addr)
 			}
@@ -558,8 +564,8 @@ func TestFailingSearchDomainDuringOutage(t *testing.T) {
 	})
 }
 
-// withoutDelay returns options for a lookup in a known outage. In a long test it then fails if dnsguard
-// waits for CoreDNS or for the stale timer.
+// withoutDelay returns options for a lookup in a known outage. In a long test it then fails if
+// dnsguard waits for CoreDNS or for the stale timer.
 func withoutDelay() []string {
 	if !realTime {
 		return nil

@@ -113,7 +113,8 @@ func TestUnsyncedCoreDNSWithoutDaemon(t *testing.T) {
 	}
 }
 
-// CoreDNS answers for ClusterIP Services as soon as it has listed them, but fails all other search steps.
+// CoreDNS answers for ClusterIP Services as soon as it has listed them, but fails all other search
+// steps.
 func TestCoreDNSWithoutEndpointSlices(t *testing.T) {
 	t.Parallel()
 	withControl(t, func(t *testing.T, guarded bool) {

@@ -17,7 +17,8 @@ import (
 	"github.com/dnsguard/dnsguard/internal/corefile"
 )
 
-// An unclassified plugin turns the cache off on every node, so an upgrade of the pinned CoreDNS must not add one.
+// An unclassified plugin turns the cache off on every node, so an upgrade of the pinned CoreDNS
+// must not add one.
 func TestEveryCoreDNSPluginIsClassified(t *testing.T) {
 	t.Parallel()
 	tool(t, "e2e/tools/coredns") // downloads the module

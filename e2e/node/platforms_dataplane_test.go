@@ -16,8 +16,8 @@ import (
 	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
-// TestDetachesBesideCilium checks that dnsguard detaches when Cilium appears and does not attach after
-// a restart, despite the override annotation.
+// TestDetachesBesideCilium checks that dnsguard detaches when Cilium appears and does not attach
+// after a restart, despite the override annotation.
 func TestDetachesBesideCilium(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
@@ -79,7 +79,8 @@ func TestDataplaneKeyOff(t *testing.T) {
 	}
 }
 
-// TestCalicoByDefault checks that without the key, only allowed pods are served, and only over IPv4.
+// TestCalicoByDefault checks that without the key, only allowed pods are served, and only over
+// IPv4.
 func TestCalicoByDefault(t *testing.T) {
 	t.Parallel()
 	for _, translation := range []testbed.Translation{testbed.AtSocket, testbed.InTC} {
@@ -230,8 +231,8 @@ func TestDataplaneUnseenReplies(t *testing.T) {
 	}
 }
 
-// Beside an eBPF dataplane no query need reveal an outage: dnsguard sees none if they are rejected at the
-// socket, or if the cache is off. The alerts depend on this metric instead.
+// Beside an eBPF dataplane no query need reveal an outage: dnsguard sees none if they are rejected
+// at the socket, or if the cache is off. The alerts depend on this metric instead.
 func TestDataplaneReportsOutage(t *testing.T) {
 	t.Parallel()
 	for name, setting := range map[string]string{"caching": besideDataplane, "off": "intercept: {ebpfDataplane: false}"} {

@@ -198,7 +198,8 @@ func newIPv6OnlyNode(t *testing.T, corefile string) *node {
 	return n
 }
 
-// kops adds dns64 to the Corefile of IPv6 clusters. It synthesizes addresses only for queries over IPv6.
+// kops adds dns64 to the Corefile of IPv6 clusters. It synthesizes addresses only for queries over
+// IPv6.
 func TestDNS64(t *testing.T) {
 	t.Parallel()
 	n := newIPv6OnlyNode(t, strings.Replace(testbed.KubeadmCorefile, "errors", "errors\ndns64", 1))
@@ -309,8 +310,8 @@ func (n *node) addNodeLocalInterface(iface string) {
 	}`)
 }
 
-// addNodeLocal adds NodeLocal DNSCache's interface, and a policy that lets n.pod reach nothing else.
-// The result starts CoreDNS on the node, bound to the wildcard address.
+// addNodeLocal adds NodeLocal DNSCache's interface, and a policy that lets n.pod reach nothing
+// else. The result starts CoreDNS on the node, bound to the wildcard address.
 func (n *node) addNodeLocal(iface string) (start func() *testbed.Process) {
 	n.t.Helper()
 	zone := wildcardZone(n.t, "nodelocal.example.", 0, nodeLocalAnswer)
@@ -369,7 +370,8 @@ func TestBesideWildcardNodeLocal(t *testing.T) {
 	}
 }
 
-// The takeover from a killed NodeLocal outlives dnsguard. Pods still reach NodeLocal when it returns.
+// The takeover from a killed NodeLocal outlives dnsguard. Pods still reach NodeLocal when it
+// returns.
 func TestPodsReturnToNodeLocalWithoutDaemon(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)

@@ -186,7 +186,8 @@ func (n *node) startOVN() {
 		"external_ids:system-id="+testbed.NodeName,
 		"external_ids:ovn-remote=unix:"+filepath.Join(n.dir, "ovnsb_db.sock"),
 		"external_ids:ovn-encap-type=geneve", "external_ids:ovn-encap-ip="+listen4.Addr().String())
-	// As ovs-ctl does. The first packet of every flow waits for this process, and so does each probe.
+	// As ovs-ctl does. The first packet of every flow waits for this process, and so does each
+	// probe.
 	must(n.t, unix.Setpriority(unix.PRIO_PROCESS, start("ovs-vswitchd").Pid(), -10))
 	n.run("ovs-vsctl", "add-br", "br-int", "--", "set-fail-mode", "br-int", "secure")
 	start("ovn-northd")

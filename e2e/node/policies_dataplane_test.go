@@ -25,7 +25,8 @@ import (
 	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
-// TestDataplanePolicies has pods under each kind of policy ask for a name that another pod has cached.
+// TestDataplanePolicies has pods under each kind of policy ask for a name that another pod has
+// cached.
 func TestDataplanePolicies(t *testing.T) {
 	t.Parallel()
 	forEachDataplane(t, func(t *testing.T, l dataplaneLayout, guarded bool) {
@@ -153,7 +154,8 @@ func TestDataplaneNewDNSPolicy(t *testing.T) {
 	}
 }
 
-// TestDataplaneLeaseCannotBeForged gives the attackers each probe of a denied pod, with its port and ID.
+// TestDataplaneLeaseCannotBeForged gives the attackers each probe of a denied pod, with its port
+// and ID.
 func TestDataplaneLeaseCannotBeForged(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
@@ -248,7 +250,8 @@ func isSOAQuery(packed []byte) bool {
 	return !q.Response && len(q.Question) == 1 && q.Question[0].Qtype == dns.TypeSOA
 }
 
-// forgeReplies calls send with the frame that answers each IPv4 probe on veth, until stop is called.
+// forgeReplies calls send with the frame that answers each IPv4 probe on veth, until stop is
+// called.
 func forgeReplies(veth *os.File, send func(reply []byte)) (stop func()) {
 	var reader sync.WaitGroup
 	reader.Go(func() {

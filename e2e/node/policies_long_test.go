@@ -10,8 +10,8 @@ import (
 	"github.com/dnsguard/dnsguard/e2e/testbed"
 )
 
-// The node cannot reach kube-dns over IPv6, and its only IPv6 client is then denied. Its lost probes
-// must not pass for an outage.
+// The node cannot reach kube-dns over IPv6, and its only IPv6 client is then denied. Its lost
+// probes must not pass for an outage.
 func TestRevocationInOneFamily(t *testing.T) {
 	t.Parallel()
 	withControl(t, func(t *testing.T, guarded bool) {

@@ -90,8 +90,8 @@ func TestLeaseIdlePodDenied(t *testing.T) {
 	})
 }
 
-// TestLeaseNotInherited checks that a denied pod gets no answer on the ifindex and the address of an
-// allowed one, whose lease has not expired.
+// TestLeaseNotInherited checks that a denied pod gets no answer on the ifindex and the address of
+// an allowed one, whose lease has not expired.
 func TestLeaseNotInherited(t *testing.T) {
 	t.Parallel()
 	forEachFamily(t, func(t *testing.T, f family) {
@@ -113,8 +113,8 @@ func TestLeaseNotInherited(t *testing.T) {
 	})
 }
 
-// TestLeaseIdleConnection checks that a connection which has outlived its pod's lease needs a new one
-// for its next query. No renewal is due that could fail and close it.
+// TestLeaseIdleConnection checks that a connection which has outlived its pod's lease needs a new
+// one for its next query. No renewal is due that could fail and close it.
 func TestLeaseIdleConnection(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
@@ -132,8 +132,8 @@ func TestLeaseIdleConnection(t *testing.T) {
 	}
 }
 
-// TestLeaseNeedsOwnProbe checks that with strict, a pod which first queries during an outage is bypassed, even
-// if it is a replica of an allowed pod: a policy can tell them apart by address.
+// TestLeaseNeedsOwnProbe checks that with strict, a pod which first queries during an outage is
+// bypassed, even if it is a replica of an allowed pod: a policy can tell them apart by address.
 func TestLeaseNeedsOwnProbe(t *testing.T) {
 	t.Parallel()
 	forEachFamily(t, func(t *testing.T, f family) {
@@ -282,7 +282,8 @@ func TestListenerWithoutTable(t *testing.T) {
 	n.expectNoReply("[fd53:dd:20::53]:9553")
 }
 
-// ownTable has another process own an nftables table, so that the kernel refuses dnsguard's of that name.
+// ownTable has another process own an nftables table, so that the kernel refuses dnsguard's of that
+// name.
 func (n *node) ownTable(name string) (release func()) {
 	t := n.t
 	t.Helper()

@@ -47,8 +47,8 @@ func TestGuardFreesOwnSockets(t *testing.T) {
 		d.metric("dnsguard_guard_deleted_total"), d.metric("dnsguard_guard_recreated_total"), d.metric("dnsguard_upstream_retries_total"))
 }
 
-// A sweep of a large table must cost no lookup, and few hits, if the daemon has the manifest's CPU request on a
-// busy core. Whether it causes a pause depends on the host's speed.
+// A sweep of a large table must cost no lookup, and few hits, if the daemon has the manifest's CPU
+// request on a busy core. Whether it causes a pause depends on the host's speed.
 func TestSweepOnBusyCore(t *testing.T) {
 	const seconds = 6
 	core := newBusyCore(t)
@@ -96,8 +96,8 @@ func TestGuardFreesLateClient(t *testing.T) {
 	awaitWithin(t, time.Second+ctguard.GracePeriod, "an answer", answered)
 }
 
-// newDelayedNode returns a node whose DNS pods take a while to answer. Real CoreDNS can be delayed only for
-// external names, so allNames selects fake pods.
+// newDelayedNode returns a node whose DNS pods take a while to answer. Real CoreDNS can be delayed
+// only for external names, so allNames selects fake pods.
 func newDelayedNode(t *testing.T, delay time.Duration, allNames bool) *node {
 	t.Helper()
 	if !allNames {
@@ -112,8 +112,8 @@ func newDelayedNode(t *testing.T, delay time.Duration, allNames bool) *node {
 	return n
 }
 
-// TestGuardSparesNewFlows looks up names while kube-proxy uses DNS pods that answer, although dnsguard's
-// watch shows them as unready or removed.
+// TestGuardSparesNewFlows looks up names while kube-proxy uses DNS pods that answer, although
+// dnsguard's watch shows them as unready or removed.
 func TestGuardSparesNewFlows(t *testing.T) {
 	oneUnready := func(n *node) { n.setUnready(n.dns[0]) }
 	bothUnready := func(n *node) { n.setUnready(n.dns...) }
@@ -156,8 +156,8 @@ func TestGuardSparesNewFlows(t *testing.T) {
 					n.setEndpoints(n.dns...)
 				}
 
-				// Each query has its own port. One that got a closed socket's would continue that flow, which
-				// TestKeptSocketsWhileProxyLags covers.
+				// Each query has its own port. One that got a closed socket's would continue that
+				// flow, which TestKeptSocketsWhileProxyLags covers.
 				load := uncachedLoad(clusterIP4, 50, 100)
 				load.Sockets = load.Queries
 				wait := drive(t, []*stream{{name: "new sockets", ns: n.pod.Namespace, load: load}})
@@ -177,8 +177,8 @@ func TestGuardSparesNewFlows(t *testing.T) {
 	}
 }
 
-// TestKeptSocketsWhileProxyLags logs what busy sockets lose while kube-proxy still uses a removed pod.
-// A grace period after it has caught up, they must all be with the other pod.
+// TestKeptSocketsWhileProxyLags logs what busy sockets lose while kube-proxy still uses a removed
+// pod. A grace period after it has caught up, they must all be with the other pod.
 func TestKeptSocketsWhileProxyLags(t *testing.T) {
 	const (
 		removal = time.Second

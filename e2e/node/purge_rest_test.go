@@ -1,6 +1,7 @@
 //go:build linux && system
 
-// Guarantee: the guard listens to conntrack events only when they may matter, and resting harms no client.
+// Guarantee: the guard listens to conntrack events only when they may matter, and resting harms no
+// client.
 
 package node
 
@@ -14,7 +15,8 @@ import (
 
 const (
 	shortResync = 10 * time.Second
-	// restingGuard lets the guard rest soon. All pods are bypassed, so that they have conntrack entries.
+	// restingGuard lets the guard rest soon. All pods are bypassed, so that they have conntrack
+	// entries.
 	restingGuard = "{guard: {resync: 10s}, intercept: {exclude: [0.0.0.0/0]}}"
 )
 

@@ -31,7 +31,8 @@ func (n *node) awaitRecovery(clients []*pinned, pod *testbed.DNSPod) {
 	}
 }
 
-// endpointOf returns where conntrack sends a client's queries, or the zero address if it has no entry.
+// endpointOf returns where conntrack sends a client's queries, or the zero address if it has no
+// entry.
 func (n *node) endpointOf(p *pinned) netip.Addr {
 	n.t.Helper()
 	f, _, err := n.Node.FlowOf(p.Local, clusterIP4)

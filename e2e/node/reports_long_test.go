@@ -33,7 +33,8 @@ func TestReportsMatchIncidents(t *testing.T) {
 	t.Parallel()
 	mixed := testbed.Load{Rate: 100, Queries: 150, Names: []string{cartService, "a.uncached.example.com.", cartService}}
 	external := testbed.Load{Rate: 100, Queries: 200, Names: []string{cartService, "api.example.com.", "example.org.", "example.net."}}
-	// The watch has a stale answer for a Service, so in a cut-off its queries would be slow until dnsguard notices.
+	// The watch has a stale answer for a Service, so in a cut-off its queries would be slow until
+	// dnsguard notices.
 	withoutStale := testbed.Load{Rate: 100, Queries: 150, Names: []string{"api.example.com.", "a.uncached.example.com."}}
 	missing := make([]string, 100)
 	for i := range missing {
@@ -46,7 +47,8 @@ func TestReportsMatchIncidents(t *testing.T) {
 	}
 	hangAll := func(d *daemon, _ *testbed.Pod) { must(d.t, errors.Join(d.n.dns[0].Hang(), d.n.dns[1].Hang())) }
 	type faults = []func(*daemon, *testbed.Pod)
-	// Starting all nodes at once can starve CoreDNS until it responds after the clients have given up.
+	// Starting all nodes at once can starve CoreDNS until it responds after the clients have given
+	// up.
 	slots := make(chan struct{}, 3)
 	var running sync.WaitGroup
 	defer running.Wait()
@@ -142,7 +144,8 @@ func (n *node) observeLoad(pod *testbed.Pod, load testbed.Load, o *outcomes) {
 	}
 }
 
-// checkCounts compares what shop/cart saw with the node's metrics, the workload's, and dnsguard top.
+// checkCounts compares what shop/cart saw with the node's metrics, the workload's, and dnsguard
+// top.
 func (d *daemon) checkCounts(client outcomes) {
 	d.t.Helper()
 	var metrics outcomes
@@ -167,8 +170,8 @@ func (d *daemon) checkCounts(client outcomes) {
 	}
 }
 
-// Packet loss makes lookups of a healthy domain slow. Here it has ended when status sends its probes,
-// as if all of them had been lucky.
+// Packet loss makes lookups of a healthy domain slow. Here it has ended when status sends its
+// probes, as if all of them had been lucky.
 func TestAdviceUnderPacketLoss(t *testing.T) {
 	t.Parallel()
 	n := newCoreDNSNode(t, testbed.KubeadmCorefile)
@@ -196,8 +199,8 @@ func TestAdviceUnderPacketLoss(t *testing.T) {
 	}
 }
 
-// TestTroubleshootingWhileObserving follows the table under "Lookups take 5 s". A lost query also makes its
-// retransmission slow, which must not send the reader to the resolver.
+// TestTroubleshootingWhileObserving follows the table under "Lookups take 5 s". A lost query also
+// makes its retransmission slow, which must not send the reader to the resolver.
 func TestTroubleshootingWhileObserving(t *testing.T) {
 	t.Parallel()
 	page, err := os.ReadFile(filepath.Join(root, "docs/guide/troubleshooting.md"))

@@ -70,7 +70,8 @@ func TestDiagnosis(t *testing.T) {
 	})
 }
 
-// TestStatusDiagnosesWithoutTraffic covers the diagnoses that come from probes and conntrack rather than from traffic.
+// TestStatusDiagnosesWithoutTraffic covers the diagnoses that come from probes and conntrack rather
+// than from traffic.
 func TestStatusDiagnosesWithoutTraffic(t *testing.T) {
 	t.Parallel()
 	fault := func(f testbed.Faults) func(*node) {
@@ -179,8 +180,8 @@ func TestStatusNamesLineThatForwardsEverything(t *testing.T) {
 	}
 }
 
-// CoreDNS forwards queries for a cluster domain that it does not serve, so the responses say nothing
-// about its pods.
+// CoreDNS forwards queries for a cluster domain that it does not serve, so the responses say
+// nothing about its pods.
 func TestAdviceWithOtherClusterDomain(t *testing.T) {
 	t.Parallel()
 	for name, resolver := range map[string]testbed.Faults{

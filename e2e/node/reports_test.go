@@ -265,7 +265,8 @@ func TestObserve(t *testing.T) {
 	})
 }
 
-// A pod that always has about eight queries in flight must be reported for its losses, and only for those.
+// A pod that always has about eight queries in flight must be reported for its losses, and only for
+// those.
 func TestUnansweredOfBusyPod(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)

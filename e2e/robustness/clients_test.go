@@ -38,7 +38,8 @@ const (
 const (
 	roundTime = 3 * time.Second
 	quietTime = 7 * time.Second
-	// containerStart is the time from a pod's veth to its first query, in which dnsguard attaches to it.
+	// containerStart is the time from a pod's veth to its first query, in which dnsguard attaches
+	// to it.
 	containerStart = 200 * time.Millisecond
 	// admission is the time from a late pod's first query until the network plugin admits it.
 	admission = time.Second
@@ -147,7 +148,8 @@ func (w *world) awaitIncident(ctx context.Context) {
 	}
 }
 
-// startPod replaces the client's pod on both nodes. It fails the test and returns false on an error.
+// startPod replaces the client's pod on both nodes. It fails the test and returns false on an
+// error.
 func (w *world) startPod(c *client, pod string, serial int) bool {
 	// Every third churning pod is denied, and must not inherit its predecessor's lease.
 	denied := c.denied || (c.rhythm == churning && serial%3 == 2)

@@ -16,9 +16,9 @@ import (
 	"github.com/dnsguard/dnsguard/e2e/testbed"
 )
 
-// direct and direct6 are no faults. With either in a schedule, dnsguard forwards external names past CoreDNS,
-// as after a migration. The nodes then have two resolvers, with IPv4 or IPv6 addresses, and CoreDNS has rules
-// for names that those would answer differently.
+// direct and direct6 are no faults. With either in a schedule, dnsguard forwards external names
+// past CoreDNS, as after a migration. The nodes then have two resolvers, with IPv4 or IPv6
+// addresses, and CoreDNS has rules for names that those would answer differently.
 var (
 	direct  = &fault{name: "direct", target: configuration}
 	direct6 = &fault{name: "direct6", target: configuration}
@@ -37,8 +37,9 @@ var oneResolverFaults = []*fault{
 // corefileEdit adds a name of each client to CoreDNS's hosts plugin, and then removes it.
 var corefileEdit = dnsFault("corefile-edit", editCorefile(true), editCorefile(false))
 
-// nodeOverLimit lets only a few of the node's own packets reach its resolvers, as AWS does with an interface that has
-// used up its allowance. CoreDNS runs on other nodes. Enough health checks pass that the resolvers often count as up.
+// nodeOverLimit lets only a few of the node's own packets reach its resolvers, as AWS does with an
+// interface that has used up its allowance. CoreDNS runs on other nodes. Enough health checks pass
+// that the resolvers often count as up.
 var nodeOverLimit = &fault{
 	name:        "node-over-limit",
 	target:      network,
@@ -123,8 +124,8 @@ func (n *node) nameservers() (addrs []netip.Addr) {
 	return addrs
 }
 
-// directNames adapts a round's names to direct forwarding. corefileNames replace two names that always go
-// to kube-dns, because more lookups would overload a host with two cores.
+// directNames adapts a round's names to direct forwarding. corefileNames replace two names that
+// always go to kube-dns, because more lookups would overload a host with two cores.
 func (c *client) directNames(names []name, edited bool) []name {
 	names = slices.DeleteFunc(names, func(n name) bool {
 		return n.Kind == "shared" || n.Kind == "headless"
@@ -135,8 +136,8 @@ func (c *client) directNames(names []name, edited bool) []name {
 	return append(names, c.corefileNames(edited)...)
 }
 
-// corefileNames returns the names for which CoreDNS has a rule, or gets one by corefileEdit. Their records are
-// what the node's resolvers would answer instead.
+// corefileNames returns the names for which CoreDNS has a rule, or gets one by corefileEdit. Their
+// records are what the node's resolvers would answer instead.
 func (c *client) corefileNames(edited bool) []name {
 	addr := func(kind int) string { return fmt.Sprintf("%d.%d.0.1", kind, slices.Index(clients, c)) }
 	public := addr(40)

@@ -17,8 +17,8 @@
 //	0+20:dns-hang 5+2:upgrade
 //
 // With the event 0+0:ebpf-dataplane, both nodes run a model of Cilium instead of kube-proxy. With
-// 0+0:direct or 0+0:direct6, dnsguard forwards external names past CoreDNS (direct_test.go). Odd seeds
-// do so, and TestFaults -direct adds it to each fault.
+// 0+0:direct or 0+0:direct6, dnsguard forwards external names past CoreDNS (direct_test.go). Odd
+// seeds do so, and TestFaults -direct adds it to each fault.
 //
 // The tests that play schedules need root, an idle host and the build tag "long".
 // TestSchedules plays the regression schedules of testdata/regressions.txt, or those that

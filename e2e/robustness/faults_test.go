@@ -70,8 +70,8 @@ func (f *fault) lasting(d time.Duration) *fault {
 // Cilium from the start, with translation at the socket and a tunnel.
 var ebpfDataplane = &fault{name: "ebpf-dataplane", target: plugin}
 
-// restingGuard is no fault either. If a schedule has it, the faults begin only once the guard is resting. The
-// lost queries of denied pods would prevent that, so those pods start then too.
+// restingGuard is no fault either. If a schedule has it, the faults begin only once the guard is
+// resting. The lost queries of denied pods would prevent that, so those pods start then too.
 var restingGuard = &fault{name: "resting-guard", target: guard}
 
 func faultNamed(name string) *fault {
@@ -82,8 +82,8 @@ func faultNamed(name string) *fault {
 	return nil
 }
 
-// usual is the length of most faults. It exceeds the bounds of the exceptions by a round of lookups,
-// and is longer than any client's pause.
+// usual is the length of most faults. It exceeds the bounds of the exceptions by a round of
+// lookups, and is longer than any client's pause.
 const usual = 10 * time.Second
 
 type states = []check.State
@@ -123,7 +123,8 @@ var faults = []*fault{
 		sequence(update(func(o *objects) { o.dnsDeleted = false }), replace(replicas)),
 		check.Outage, check.ServiceDeleted),
 	{name: "dns-rollout", target: dnsPods, start: rollOut},
-	// The pods keep answering, and kube-proxy lags throughout. With api-lags, dnsguard misses their return.
+	// The pods keep answering, and kube-proxy lags throughout. With api-lags, dnsguard misses their
+	// return.
 	dnsFault("dns-unready", setUnready(replicas), setUnready(0)), // no flow may be deleted
 	dnsFault("dns-unready-one", setUnready(1), setUnready(0), check.Unready),
 	{name: "dns-flap", target: dnsPods, usualLength: usual, sustain: flap},
@@ -203,9 +204,9 @@ func dnsFault(name string, start, end action, s ...check.State) *fault {
 	return &fault{name: name, target: dnsPods, usualLength: usual, states: s, start: start, end: end}
 }
 
-// unsyncedFault restarts CoreDNS pods without the API server. It ends with another restart, because each
-// process would otherwise sync after its own random backoff. The state restarting holds during both
-// restarts, of which the first takes 5 s and does not count towards the fault's length.
+// unsyncedFault restarts CoreDNS pods without the API server. It ends with another restart, because
+// each process would otherwise sync after its own random backoff. The state restarting holds during
+// both restarts, of which the first takes 5 s and does not count towards the fault's length.
 func unsyncedFault(name string, count int, restarting, unsynced check.State) *fault {
 	with := func(restart func(*testbed.CoreDNS, context.Context) error) action {
 		return func(n *node) error {
@@ -327,8 +328,8 @@ func mountCorefile(d *daemon) error {
 	}
 }
 
-// deleteDevice returns when the daemon has restored the device's routes, because the fault ends only then.
-// A daemon that takes longer than a second gets no further allowance.
+// deleteDevice returns when the daemon has restored the device's routes, because the fault ends
+// only then. A daemon that takes longer than a second gets no further allowance.
 func deleteDevice(d *daemon) error {
 	n := d.node
 	if err := command("ip link delete dnsguard0")(n); err != nil {
@@ -355,8 +356,9 @@ func onReplicas(count int, f func(*testbed.DNSPod) error) action {
 	}
 }
 
-// resume ends the hang of the first CoreDNS pods, and waits until they have read the queries that arrived
-// meanwhile. Until then their receive buffers may be full, so that chance decides which query is dropped.
+// resume ends the hang of the first CoreDNS pods, and waits until they have read the queries that
+// arrived meanwhile. Until then their receive buffers may be full, so that chance decides which
+// query is dropped.
 func resume(count int) action {
 	return sequence(onReplicas(count, (*testbed.DNSPod).Resume), onReplicas(count, awaitResponse))
 }
@@ -384,15 +386,16 @@ func scaleToZero(n *node) error {
 	return errors.Join(n.setEndpoints(), onReplicas(replicas, (*testbed.DNSPod).Crash)(n))
 }
 
-// setUnready makes the first CoreDNS pods unready and the others ready, but only in the EndpointSlices.
+// setUnready makes the first CoreDNS pods unready and the others ready, but only in the
+// EndpointSlices.
 func setUnready(count int) action {
 	return func(n *node) error {
 		return n.update(func(o *objects) { o.unready = testbed.Endpoints(n.dns[:count]...) })
 	}
 }
 
-// flap toggles the readiness of a CoreDNS pod that keeps answering. kube-proxy is behind dnsguard when
-// the pod leaves, and ahead of it when the pod returns.
+// flap toggles the readiness of a CoreDNS pod that keeps answering. kube-proxy is behind dnsguard
+// when the pod leaves, and ahead of it when the pod returns.
 func flap(ctx context.Context, n *node) (err error) {
 	const pause = 1200 * time.Millisecond // longer than the guard's grace period
 	for ctx.Err() == nil && err == nil {

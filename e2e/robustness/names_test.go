@@ -115,7 +115,8 @@ func (c *client) names(version, serial, faults int) []name {
 	newExternal := c.externalName("new-external", fmt.Sprint(serial, ".new"), dns.TypeA, addr(17, 0))
 	newExternal.records = c.externalName("", "*.new", dns.TypeA, newExternal.answer).records
 
-	// This name is new with each fault, so it has no stale answer then. It is resolved again afterwards.
+	// This name is new with each fault, so it has no stale answer then. It is resolved again
+	// afterwards.
 	recent := c.externalName("recent", fmt.Sprint("recent", faults, ".new"), dns.TypeA, newExternal.answer)
 	recent.records = ""
 

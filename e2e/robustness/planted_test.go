@@ -17,8 +17,8 @@ import (
 // root is the directory of the repository.
 const root = "../.."
 
-// plantedBug is a statement to insert at the start of a function of dnsguard. Its schedule should show the bug
-// for long enough that one stall of the host cannot excuse every violation.
+// plantedBug is a statement to insert at the start of a function of dnsguard. Its schedule should
+// show the bug for long enough that one stall of the host cannot excuse every violation.
 type plantedBug struct {
 	name                      string
 	file, function, statement string

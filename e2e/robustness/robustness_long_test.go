@@ -150,7 +150,8 @@ func requireUndisturbed(t *testing.T, r check.Report) {
 	}
 }
 
-// record plays a schedule, and saves and returns its history. With -recheck it returns the saved one.
+// record plays a schedule, and saves and returns its history. With -recheck it returns the saved
+// one.
 func record(t *testing.T, p programs, s schedule) *check.History {
 	base, err := filepath.Abs(filepath.Join(resultDir, t.Name()))
 	testenv.Must(t, err)
@@ -220,8 +221,9 @@ func built(t *testing.T) programs {
 }
 
 func TestMain(m *testing.M) {
-	// A run needs all of a CPU while it starts CoreDNS or the daemon. With two runs for each CPU, a slower
-	// host then delays the others' lookups by half a second. The command line is parsed later and takes precedence.
+	// A run needs all of a CPU while it starts CoreDNS or the daemon. With two runs for each CPU, a
+	// slower host then delays the others' lookups by half a second. The command line is parsed
+	// later and takes precedence.
 	const maxRuns = 8
 	runs := min(runtime.GOMAXPROCS(0)*3/2, maxRuns)
 	err := flag.Set("test.parallel", strconv.Itoa(runs))

@@ -91,16 +91,16 @@ func (s schedule) floods() bool {
 	return slices.ContainsFunc(s, func(e event) bool { return e.target == neighbor })
 }
 
-// isolates reports whether the schedule plays f for at least its usual length, and has no other fault
-// whose exceptions could hide a violation. A change to Services is no such fault.
+// isolates reports whether the schedule plays f for at least its usual length, and has no other
+// fault whose exceptions could hide a violation. A change to Services is no such fault.
 func (s schedule) isolates(f *fault) bool {
 	plays := slices.ContainsFunc(s, func(e event) bool { return e.fault == f && e.length >= f.usualLength })
 	others := slices.ContainsFunc(s, func(e event) bool { return e.fault != f && e.target != services })
 	return plays && !others
 }
 
-// randomSchedule draws bursts of overlapping events from a few faults. With all faults in
-// every run, the control would rarely be healthy enough for a comparison. Odd seeds forward directly.
+// randomSchedule draws bursts of overlapping events from a few faults. With all faults in every
+// run, the control would rarely be healthy enough for a comparison. Odd seeds forward directly.
 func randomSchedule(seed uint64) (s schedule) {
 	const (
 		kinds          = 6 // of faults, in addition to those that every run has

@@ -227,7 +227,8 @@ func (w *world) declareNames(c *client, serial int) []name {
 	return names
 }
 
-// declare records a change of the names, which runs with w.namesMu. Call it before a node makes the change.
+// declare records a change of the names, which runs with w.namesMu. Call it before a node makes the
+// change.
 func (w *world) declare(change func()) {
 	w.namesMu.Lock()
 	change()

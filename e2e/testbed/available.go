@@ -25,8 +25,8 @@ func Available() error {
 	return nil
 }
 
-// CanLoadEBPF reports whether this process may load programs like the datapath's, which it cannot in a
-// user namespace.
+// CanLoadEBPF reports whether this process may load programs like the datapath's, which it cannot
+// in a user namespace.
 func CanLoadEBPF() bool {
 	_ = rlimit.RemoveMemlock() // needed only before Linux 5.11 (commit 97306be45fbe)
 	return features.HaveProgramType(ebpf.SchedCLS) == nil && features.HaveMapType(ebpf.RingBuf) == nil

@@ -155,7 +155,8 @@ func (c *CoreDNS) start(ctx context.Context) error {
 	return nil
 }
 
-// Reload gives CoreDNS another Corefile, also for later restarts, and waits until it serves with it.
+// Reload gives CoreDNS another Corefile, also for later restarts, and waits until it serves with
+// it.
 func (c *CoreDNS) Reload(ctx context.Context, corefile string) error {
 	reloads := func() int { return strings.Count(c.Log.String(), "Reloading complete") }
 	before := reloads()
@@ -174,8 +175,8 @@ func (c *CoreDNS) Reload(ctx context.Context, corefile string) error {
 }
 
 // RestartUnsynced restarts CoreDNS in its pod while it cannot reach the API server, and waits until
-// it responds. Its port is closed for the kubernetes plugin's startup_timeout, by default 5 s. It then
-// forwards external names as usual, but answers SERVFAIL for the names of Services and pods.
+// it responds. Its port is closed for the kubernetes plugin's startup_timeout, by default 5 s. It
+// then forwards external names as usual, but answers SERVFAIL for the names of Services and pods.
 //
 // The pod remains an endpoint, since kubelet could not report that it is unready either.
 func (c *CoreDNS) RestartUnsynced(ctx context.Context) error {
@@ -184,8 +185,8 @@ func (c *CoreDNS) RestartUnsynced(ctx context.Context) error {
 	return c.start(ctx)
 }
 
-// RestartSynced undoes RestartUnsynced. [APIServer.Listen] does so without a restart, but only after
-// the backoff of client-go, which takes up to a minute.
+// RestartSynced undoes RestartUnsynced. [APIServer.Listen] does so without a restart, but only
+// after the backoff of client-go, which takes up to a minute.
 func (c *CoreDNS) RestartSynced(ctx context.Context) error {
 	c.Kill()
 	if _, err := c.pod.tb.API.Listen(c.pod.Namespace); err != nil {

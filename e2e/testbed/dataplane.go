@@ -98,8 +98,8 @@ type Dataplane struct {
 // includes pods that are added later. The node may be in use, but sockets that already exist may
 // miss translation at the socket.
 //
-// While any Dataplane runs, this process is in a cgroup of its own. The error wraps [ErrNoDataplane]
-// if the host lacks a prerequisite. After an error, close the testbed.
+// While any Dataplane runs, this process is in a cgroup of its own. The error wraps
+// [ErrNoDataplane] if the host lacks a prerequisite. After an error, close the testbed.
 func (tb *Testbed) StartDataplane(c DataplaneConfig) (*Dataplane, error) {
 	if tb.dataplane != nil {
 		return nil, errors.New("start the dataplane: the testbed already has one")

@@ -410,7 +410,8 @@ func TestDataplaneSockets(t *testing.T) {
 	}
 }
 
-// A cgroup that the test creates gets the socket programs, whether it is older or newer than they are.
+// A cgroup that the test creates gets the socket programs, whether it is older or newer than they
+// are.
 func TestRegisterCgroup(t *testing.T) {
 	testenv.CheckLeaks(t)
 	l := testenv.New(t)

@@ -102,8 +102,8 @@ func (s *DNSServer) listen(ctx context.Context, addr string) error {
 	return nil
 }
 
-// enlargeReceiveBuffer grows the receive buffer, so that drops at the fake server are not attributed
-// to the code under test.
+// enlargeReceiveBuffer grows the receive buffer, so that drops at the fake server are not
+// attributed to the code under test.
 func enlargeReceiveBuffer(pc net.PacketConn) error {
 	raw, err := pc.(*net.UDPConn).SyscallConn()
 	if err != nil {

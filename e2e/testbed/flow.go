@@ -94,7 +94,8 @@ func (n *Namespace) AwaitDeletion(ctx context.Context, flows ...Flow) (deleted t
 	err = n.conntrack(func(c *conntrack.Conn) error {
 		for len(flows) > 0 {
 			f := flows[0]
-			// An empty update tests for existence. Get (v0.6.0) can block forever if the entry exists.
+			// An empty update tests for existence. Get (v0.6.0) can block forever if the entry
+			// exists.
 			err := c.Update(conntrack.Flow{TupleOrig: f.original, TupleReply: f.reply, Zone: f.Zone})
 			if errors.Is(err, unix.ENOENT) {
 				flows = flows[1:]
@@ -123,7 +124,8 @@ func (n *Namespace) conntrack(f func(*conntrack.Conn) error) error {
 	})
 }
 
-// HasConntrackListener reports whether a process in the namespace subscribes to the events for new flows.
+// HasConntrackListener reports whether a process in the namespace subscribes to the events for new
+// flows.
 func (n *Namespace) HasConntrackListener() (bool, error) {
 	var sockets []byte
 	err := n.Do(func() (err error) {

@@ -18,13 +18,14 @@ func (s *Service) Manifest(unready ...netip.AddrPort) []byte {
 	return s.manifest(unready, "{ready: false, serving: false, terminating: false}")
 }
 
-// ManifestWithTerminating is like Manifest, for endpoints that are being deleted and have not failed
-// their readiness probe yet.
+// ManifestWithTerminating is like Manifest, for endpoints that are being deleted and have not
+// failed their readiness probe yet.
 func (s *Service) ManifestWithTerminating(terminating ...netip.AddrPort) []byte {
 	return s.manifest(terminating, "{ready: false, serving: true, terminating: true}")
 }
 
-// manifest lists the others with the given conditions, and the Service's remaining endpoints as ready.
+// manifest lists the others with the given conditions, and the Service's remaining endpoints as
+// ready.
 func (s *Service) manifest(others []netip.AddrPort, otherConditions string) []byte {
 	ready := slices.DeleteFunc(s.Endpoints(), func(e netip.AddrPort) bool { return slices.Contains(others, e) })
 	endpoints := slices.Concat(ready, others)

@@ -88,9 +88,9 @@ func NamespaceOf(label string, pid int) (*Namespace, error) {
 	return &Namespace{label: label, handle: handle, processes: make(map[*Process]struct{})}, nil
 }
 
-// Loopback returns this process's own network namespace, for a host on which no other can be created. It
-// needs no privileges, and offers only child processes and sockets with loopback addresses. Do fails,
-// so that nothing can configure the host's network.
+// Loopback returns this process's own network namespace, for a host on which no other can be
+// created. It needs no privileges, and offers only child processes and sockets with loopback
+// addresses. Do fails, so that nothing can configure the host's network.
 func Loopback() (*Namespace, error) {
 	handle, err := netns.GetFromPath("/proc/self/ns/net")
 	if err != nil {

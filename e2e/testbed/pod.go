@@ -69,7 +69,8 @@ func (p *Pod) connect() error {
 	return node.awaitLink(p.veth, hosts(p.networks(), gatewayHost)...)
 }
 
-// setUpNodeEnd gives the node's end of the veth the address of the pod's next hop, and a route to the pod.
+// setUpNodeEnd gives the node's end of the veth the address of the pod's next hop, and a route to
+// the pod.
 func (p *Pod) setUpNodeEnd(link netlink.Link) error {
 	if err := netlink.LinkSetUp(link); err != nil {
 		return fmt.Errorf("bring up: %w", err)

@@ -96,8 +96,8 @@ func (p *Proxy) Release() error {
 	return p.sync()
 }
 
-// replaceWith hands all Services to another implementation and removes their rules. The empty chains
-// stay, so that conntrack still translates existing flows.
+// replaceWith hands all Services to another implementation and removes their rules. The empty
+// chains stay, so that conntrack still translates existing flows.
 func (p *Proxy) replaceWith(program func(frontend netip.AddrPort, endpoints []netip.AddrPort) error) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()

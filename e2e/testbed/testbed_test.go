@@ -27,7 +27,8 @@ const (
 	shortTimeout = 100 * time.Millisecond
 )
 
-// cancelWhen returns a context that is canceled as soon as ok returns true. It expires after longTimeout.
+// cancelWhen returns a context that is canceled as soon as ok returns true. It expires after
+// longTimeout.
 func cancelWhen(t *testing.T, ok func() bool) context.Context {
 	ctx, cancel := context.WithTimeout(t.Context(), longTimeout)
 	go func() {

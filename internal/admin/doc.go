@@ -1,5 +1,5 @@
-// Package admin serves the daemon's HTTP endpoints, and has a client for the control socket. It only
-// listens, limits, routes and encodes. Its subpackages produce the content:
+// Package admin serves the daemon's HTTP endpoints, and has a client for the control socket. It
+// only listens, limits, routes and encodes. Its subpackages produce the content:
 //
 //	inspect    gathers observations from the running components
 //	status     diagnoses the node from them, and renders the result

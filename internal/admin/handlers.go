@@ -22,7 +22,8 @@ import (
 // portRoutes returns the routes of the HTTP port, which every pod can reach.
 func (srv *Server) portRoutes() http.Handler { return srv.commonRoutes(loopbackOnly) }
 
-// controlRoutes returns the routes of the control socket, which is protected by its file permissions.
+// controlRoutes returns the routes of the control socket, which is protected by its file
+// permissions.
 func (srv *Server) controlRoutes() http.Handler {
 	unrestricted := func(h http.HandlerFunc) http.HandlerFunc { return h }
 	mux := srv.commonRoutes(unrestricted)

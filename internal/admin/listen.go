@@ -27,8 +27,8 @@ const (
 	// maxRemoteConns bounds memory. A connection costs about 150 kB, plus remoteSendBuffer.
 	maxRemoteConns   = 32
 	remoteSendBuffer = 64 << 10
-	// requestInterval bounds CPU. Rendering the metrics takes a few milliseconds. A scrape waits for
-	// one turn of every other connection, which is 1.6 s at most.
+	// requestInterval bounds CPU. Rendering the metrics takes a few milliseconds. A scrape waits
+	// for one turn of every other connection, which is 1.6 s at most.
 	requestInterval = 50 * time.Millisecond
 )
 
@@ -126,8 +126,8 @@ func listenHTTP(ctx context.Context, addr string) (net.Listener, error) {
 	return l, nil
 }
 
-// setUserTimeout limits how long the kernel keeps an unread response. By default it does so for minutes
-// after the connection was closed.
+// setUserTimeout limits how long the kernel keeps an unread response. By default it does so for
+// minutes after the connection was closed.
 func setUserTimeout(_, _ string, c syscall.RawConn) error {
 	var sockoptErr error
 	err := c.Control(func(fd uintptr) {
@@ -170,8 +170,8 @@ func listenControl(ctx context.Context, path string) (net.Listener, error) {
 func serialized(handler http.Handler) http.Handler {
 	turn := make(chan struct{}, 1)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		// An evicted connection's request must not be served. The select below would choose at random
-		// if the turn is free as well.
+		// An evicted connection's request must not be served. The select below would choose at
+		// random if the turn is free as well.
 		if r.Context().Err() != nil {
 			return
 		}

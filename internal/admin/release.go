@@ -11,13 +11,13 @@ import (
 	"github.com/dnsguard/dnsguard/internal/util/ctxtime"
 )
 
-// ReleaseHeader names the release that a request is meant for. The daemons of all releases share the
-// node's network, so kubelet's probes of any of them reach the one that has the port.
+// ReleaseHeader names the release that a request is meant for. The daemons of all releases share
+// the node's network, so kubelet's probes of any of them reach the one that has the port.
 const ReleaseHeader = "Dnsguard-Release"
 
-// servePort serves the HTTP port until ctx ends. The port and the node lock are acquired separately,
-// so each of two daemons can get one. Then the one without the lock gives up the port, or the other
-// would be neither probed nor scraped.
+// servePort serves the HTTP port until ctx ends. The port and the node lock are acquired
+// separately, so each of two daemons can get one. Then the one without the lock gives up the port,
+// or the other would be neither probed nor scraped.
 func (srv *Server) servePort(ctx context.Context, h http.Handler, listen listenFunc) {
 	for {
 		serving, yield := context.WithCancel(ctx)
@@ -31,8 +31,9 @@ func (srv *Server) servePort(ctx context.Context, h http.Handler, listen listenF
 	}
 }
 
-// ownRelease passes requests to h, except those for another release. That release's daemon is waiting
-// for this one, so it is live but not ready. If this daemon is the one that waits, yield is called.
+// ownRelease passes requests to h, except those for another release. That release's daemon is
+// waiting for this one, so it is live but not ready. If this daemon is the one that waits, yield is
+// called.
 func (srv *Server) ownRelease(h http.Handler, yield func()) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		release := r.Header.Get(ReleaseHeader)

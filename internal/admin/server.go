@@ -71,8 +71,8 @@ type listenFunc func() (net.Listener, error)
 func (srv *Server) serve(ctx context.Context, unavailable finding.Kind, h http.Handler, listen listenFunc) {
 	l, err := listen()
 	for first := true; err != nil; first = false {
-		// A busy port is no fault while another daemon holds the node lock. On the first attempt it is
-		// not known yet whether one does.
+		// A busy port is no fault while another daemon holds the node lock. On the first attempt it
+		// is not known yet whether one does.
 		expected := unavailable == finding.HTTPUnavailable && (first || srv.opts.Conditions.Has(finding.NodeLocked))
 		srv.opts.Conditions.SetIf(!expected, unavailable, "dnsguard cannot open a socket for operators: "+err.Error())
 		if !ctxtime.Sleep(ctx, listenRetry) {

@@ -37,7 +37,8 @@ func TestNewForwarderWhileDown(t *testing.T) {
 	}
 }
 
-// serveAAAA starts a server that gives every name an IPv6 address, and returns a configuration that uses it.
+// serveAAAA starts a server that gives every name an IPv6 address, and returns a configuration that
+// uses it.
 func serveAAAA(t *testing.T) string {
 	t.Helper()
 	conn, err := (&net.ListenConfig{}).ListenPacket(t.Context(), "udp", "127.0.0.1:0")

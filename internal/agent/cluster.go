@@ -39,7 +39,8 @@ func (a *agent) openCluster(ctx context.Context, cfg *config.Config) error {
 		},
 		OnProblem: func(kube.WatchStats) { a.wakeup.fire() },
 	}
-	// The watch on all Services is most of a node's load on the API server, and only the cache uses it.
+	// The watch on all Services is most of a node's load on the API server, and only the cache uses
+	// it.
 	caching := cfg.Intercept.Mode != config.InterceptObserve
 	if caching {
 		c.OnServiceChange = func(name kube.Name) { a.freshness.Changed(name) }
@@ -79,7 +80,8 @@ func (a *agent) handleCluster(state *kube.State) error {
 	return nil
 }
 
-// reportNodeName checks the node name against the node's pods, which are nil until they have been listed.
+// reportNodeName checks the node name against the node's pods, which are nil until they have been
+// listed.
 func (a *agent) reportNodeName(pods map[netip.Addr]kube.Client) {
 	name := a.nodeName()
 	awaitingPods := name != "" && pods == nil
@@ -123,7 +125,8 @@ func unsyncedWarning(stats kube.Stats, applied *kube.State) string {
 	return text
 }
 
-// outdatedWarning describes one of the watches that have failed since their first list, or returns "".
+// outdatedWarning describes one of the watches that have failed since their first list, or returns
+// "".
 func outdatedWarning(stats kube.Stats) string {
 	for _, w := range slices.Backward(stats.Watches) {
 		if !w.Synced || w.Err == nil {

@@ -44,7 +44,8 @@ guard: {enabled: false}
 // closedPort is an entry of upstreams that never responds.
 const closedPort = "{servers: ['127.0.0.1:9']}"
 
-// A missing RBAC permission is a readiness reason that names the resources, the remedy and the server's message.
+// A missing RBAC permission is a readiness reason that names the resources, the remedy and the
+// server's message.
 func TestMissingPermission(t *testing.T) {
 	api := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		verb, resource := "list", path.Base(r.URL.Path)

@@ -12,7 +12,8 @@ import (
 	"github.com/dnsguard/dnsguard/internal/finding"
 )
 
-// reportConfigFile raises a finding while the configuration file differs from the configuration in use.
+// reportConfigFile raises a finding while the configuration file differs from the configuration in
+// use.
 //
 // A changed ConfigMap reaches all nodes at once, so it is never applied. Nor does it affect
 // readiness, because a DaemonSet replaces unready pods without regard to maxUnavailable.
@@ -48,7 +49,8 @@ func (a *agent) changedKeys() ([]string, error) {
 	return file.keys, nil
 }
 
-// configFile is a version of the configuration file. It is kept because parsing costs far more than reading.
+// configFile is a version of the configuration file. It is kept because parsing costs far more than
+// reading.
 type configFile struct {
 	text   []byte // nil if the file has to be loaded again
 	config *config.Config

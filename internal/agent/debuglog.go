@@ -10,8 +10,8 @@ import (
 	"github.com/dnsguard/dnsguard/internal/admin/debuglog"
 )
 
-// startDebugLog has decisions logged until ctx ends, if the log level is debug. It must be called before
-// the health monitor has paths, and before the interceptor is created.
+// startDebugLog has decisions logged until ctx ends, if the log level is debug. It must be called
+// before the health monitor has paths, and before the interceptor is created.
 func (a *agent) startDebugLog(ctx context.Context) {
 	if !a.log.Enabled(ctx, slog.LevelDebug) {
 		return

@@ -40,14 +40,15 @@ func (a *agent) newForwarder(s *settings.Settings) (*upstream.Forwarder, error) 
 // updateOutage tells the resolver whether kube-dns can answer cluster names.
 func (a *agent) updateOutage() {
 	state := a.health.State()
-	// The monitor reports no outage before the first response, but the interceptor also knows the endpoints.
+	// The monitor reports no outage before the first response, but the interceptor also knows the
+	// endpoints.
 	startedInOutage := state == health.Starting && a.interceptor != nil && a.interceptor.KubeDNSFails()
 	a.resolver.SetOutage(state.Failing() || startedInOutage)
 }
 
 // reportHealth turns the health of the upstreams into conditions. A silent route affects readiness
-// only until all have responded once: that stops a bad rollout, but an outage does not make all pods unready.
-// Observe mode forwards nothing, so it is ready without any.
+// only until all have responded once: that stops a bad rollout, but an outage does not make all
+// pods unready. Observe mode forwards nothing, so it is ready without any.
 func (a *agent) reportHealth() {
 	status := a.health.Status()
 	observing := a.settings.Config.Intercept.Mode == config.InterceptObserve

@@ -34,7 +34,8 @@ func (s lastServices) Service(name kube.Name) (_ kube.Service, current bool) {
 
 func (lastServices) ServicesAge() time.Duration { return time.Hour }
 
-// fakeDNS stands for the forwarder and kube-dns. While it is healthy, every name has an IPv4 address.
+// fakeDNS stands for the forwarder and kube-dns. While it is healthy, every name has an IPv4
+// address.
 type fakeDNS struct {
 	monitor *health.Monitor
 	state   atomic.Value // the true health.State

@@ -13,8 +13,8 @@ import (
 // firstUnprivilegedPort is the default of net.ipv4.ip_unprivileged_port_start.
 const firstUnprivilegedPort = 1024
 
-// dropCapabilities drops all capabilities except keep, the guard's, and those for sockets that may be
-// bound later. A failure is only logged, because surplus capabilities do not affect the service.
+// dropCapabilities drops all capabilities except keep, the guard's, and those for sockets that may
+// be bound later. A failure is only logged, because surplus capabilities do not affect the service.
 func (a *agent) dropCapabilities(cfg *config.Config, keep capability.Set) {
 	keep |= capability.NetAdmin // also for large socket buffers
 	if cfg.Intercept.Mode == config.InterceptNone {

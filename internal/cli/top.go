@@ -13,7 +13,8 @@ import (
 	"github.com/dnsguard/dnsguard/internal/admin/status"
 )
 
-// textLimit is the default number of rows. With the header and the last line, they fit a terminal of 24 lines.
+// textLimit is the default number of rows. With the header and the last line, they fit a terminal
+// of 24 lines.
 const textLimit = 20
 
 // namespaceName matches an RFC 1123 label.
@@ -59,8 +60,8 @@ func SelectionFlags(cmd *cobra.Command) *Selection {
 	return s
 }
 
-// Print filters and prints rows, which must be sorted and may be modified. JSON has no default limit,
-// so that scripts get complete results.
+// Print filters and prints rows, which must be sorted and may be modified. JSON has no default
+// limit, so that scripts get complete results.
 func (s *Selection) Print(cmd *cobra.Command, f *Format, rows []status.Workload) error {
 	from := ""
 	if s.Namespace != "" {

@@ -6,8 +6,8 @@
 //	flags ──► flagNode ──┘
 //
 // A key is one field of [Config]. The field's tags give its name, default and allowed values, and
-// its comment gives its meaning. The reader, the flags and the tables of docs/reference/configuration.md all
-// come from these, so a new key is one new field in config.go.
+// its comment gives its meaning. The reader, the flags and the tables of
+// docs/reference/configuration.md all come from these, so a new key is one new field in config.go.
 //
 // Invariants:
 //   - A *Config from [Load] or [Parse] has passed every check. If anything is wrong, there is

@@ -82,8 +82,8 @@ func (r *reader) complete(c *Config) {
 	c.Cache.Zones = zones
 }
 
-// addDefaultUpstreams gives the root zone a server if it has none, and keeps the cluster's zones with
-// the DNS Service unless an entry names them.
+// addDefaultUpstreams gives the root zone a server if it has none, and keeps the cluster's zones
+// with the DNS Service unless an entry names them.
 func (c *Config) addDefaultUpstreams() {
 	add := func(server Server, zones ...string) {
 		c.Upstreams = append(c.Upstreams, Upstream{Zones: zones, Servers: []Server{server}, Protocol: ProtocolAuto})

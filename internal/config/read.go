@@ -86,7 +86,8 @@ func (r *reader) readList(n *yaml.Node, v reflect.Value, tag reflect.StructTag, 
 	}
 }
 
-// readSection sets the fields of the struct v from a mapping, whose content alternates keys and values.
+// readSection sets the fields of the struct v from a mapping, whose content alternates keys and
+// values.
 func (r *reader) readSection(n *yaml.Node, v reflect.Value, path string) {
 	names := keyNames(v.Type())
 	seen := map[string]bool{}

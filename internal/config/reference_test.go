@@ -30,7 +30,8 @@ func TestReference(t *testing.T) {
 	golden(t, file, head+tables+b.String()+"\n## All keys with their defaults\n\n```yaml\n"+Default().String()+"```\n")
 }
 
-// TestCommonSettings checks that the hand-written examples in docs/reference/configuration.md are valid.
+// TestCommonSettings checks that the hand-written examples in docs/reference/configuration.md are
+// valid.
 func TestCommonSettings(t *testing.T) {
 	page, err := os.ReadFile("../../docs/reference/configuration.md")
 	if err != nil {

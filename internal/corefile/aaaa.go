@@ -20,9 +20,9 @@ const (
 	AAAAUnknown              // the query fails, or its response cannot be predicted
 )
 
-// AAAARules holds the lines that turn AAAA off for cluster names. They leave A queries unchanged, so
-// [Corefile.AlwaysForwarded] ignores them. The zero value has none. It can be compared with [reflect.DeepEqual],
-// and is safe for concurrent use.
+// AAAARules holds the lines that turn AAAA off for cluster names. They leave A queries unchanged,
+// so [Corefile.AlwaysForwarded] ignores them. The zero value has none. It can be compared with
+// [reflect.DeepEqual], and is safe for concurrent use.
 type AAAARules struct {
 	byZone dnswire.Zones[[]aaaaRule] // of the server block that serves the zone, in the order of evaluation
 }
@@ -33,8 +33,8 @@ type aaaaRule struct {
 	effect AAAAEffect
 }
 
-// Effect returns what happens to an AAAA query for name, which is as for [Names.Contains]. The result
-// is valid only for a cluster name that is not in [Corefile.AlwaysForwarded].
+// Effect returns what happens to an AAAA query for name, which is as for [Names.Contains]. The
+// result is valid only for a cluster name that is not in [Corefile.AlwaysForwarded].
 func (r AAAARules) Effect(name []byte) AAAAEffect {
 	rules, _ := r.byZone.Match(name)
 	for _, rule := range rules {
@@ -52,7 +52,8 @@ func (c Corefile) AAAARules(domain string) AAAARules {
 	for _, part := range c.clusterParts(domain) {
 		rules := part.aaaaRules()
 		found = found || len(rules) > 0
-		// Two blocks can serve one zone on different addresses, and either may be the DNS Service's.
+		// Two blocks can serve one zone on different addresses, and either may be the DNS
+		// Service's.
 		if others, shared := byZone[part.zone]; shared && len(others)+len(rules) > 0 {
 			rules = []aaaaRule{zoneRule(part.zone, AAAAUnknown)}
 		}
@@ -106,8 +107,8 @@ func templateRules(p Directive, scope string, effect AAAAEffect) (rules []aaaaRu
 	return rules
 }
 
-// aaaaEffect returns the effect of a plugin that does nothing but turn AAAA off, and AAAAUnknown for any
-// other. earlier holds the preceding lines of its server block.
+// aaaaEffect returns the effect of a plugin that does nothing but turn AAAA off, and AAAAUnknown
+// for any other. earlier holds the preceding lines of its server block.
 func aaaaEffect(p Directive, earlier []Directive) AAAAEffect {
 	switch {
 	case p.Name() == "template":
@@ -118,8 +119,8 @@ func aaaaEffect(p Directive, earlier []Directive) AAAAEffect {
 	return AAAAUnknown
 }
 
-// templateEffect recognizes a template for type AAAA that gives a negative response. With another rcode
-// or an extended error, the response is a failure, and those are never derived.
+// templateEffect recognizes a template for type AAAA that gives a negative response. With another
+// rcode or an extended error, the response is a failure, and those are never derived.
 func templateEffect(p Directive) AAAAEffect {
 	args := p.Args()
 	if len(args) < 2 || (args[0] != "IN" && args[0] != "ANY") || args[1] != "AAAA" {
@@ -152,12 +153,13 @@ func templateEffect(p Directive) AAAAEffect {
 	return AAAAUnknown
 }
 
-// rewritesAAAA recognizes "rewrite [stop] type AAAA A". With "continue", CoreDNS does not restore the
-// question, so clients discard the response.
+// rewritesAAAA recognizes "rewrite [stop] type AAAA A". With "continue", CoreDNS does not restore
+// the question, so clients discard the response.
 func rewritesAAAA(p Directive) bool { return finalRewrite(p) == "type aaaa a" }
 
-// stopsAtTTL recognizes "rewrite [stop] ttl ...". A name that it matches skips all later rewrite rules,
-// including one for AAAA. Other kinds of rule need no such check, because their names are always forwarded.
+// stopsAtTTL recognizes "rewrite [stop] ttl ...". A name that it matches skips all later rewrite
+// rules, including one for AAAA. Other kinds of rule need no such check, because their names are
+// always forwarded.
 func stopsAtTTL(p Directive) bool { return strings.HasPrefix(finalRewrite(p), "ttl ") }
 
 // finalRewrite returns the lowercased RULE of "rewrite [stop] RULE", or "" for any other line.

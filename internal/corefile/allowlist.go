@@ -8,12 +8,13 @@ import (
 	"strings"
 )
 
-// ErrUnknownPlugin is wrapped by the error for a plugin of which nothing is known. It may be misspelled.
+// ErrUnknownPlugin is wrapped by the error for a plugin of which nothing is known. It may be
+// misspelled.
 var ErrUnknownPlugin = errors.New("not known to give every client the same answer")
 
-// CheckCacheable returns nil if every plugin is known to give all clients the same answer within one IP
-// family. Otherwise the error names the first line that is known to depend on the client or, if there
-// is none, the first unknown plugin.
+// CheckCacheable returns nil if every plugin is known to give all clients the same answer within
+// one IP family. Otherwise the error names the first line that is known to depend on the client or,
+// if there is none, the first unknown plugin.
 func (c Corefile) CheckCacheable() error {
 	var firstUnknown error
 	for _, block := range c {
@@ -30,8 +31,8 @@ func (c Corefile) CheckCacheable() error {
 	return firstUnknown
 }
 
-// CheckDualStack returns an error that names the first line whose answers depend on the IP family of
-// the query. That matters only if the DNS Service has a ClusterIP in both.
+// CheckDualStack returns an error that names the first line whose answers depend on the IP family
+// of the query. That matters only if the DNS Service has a ClusterIP in both.
 func (c Corefile) CheckDualStack() error {
 	for _, block := range c {
 		for _, plugin := range block.Body {

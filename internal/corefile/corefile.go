@@ -105,8 +105,8 @@ func Zones(words ...string) (zones []string) {
 	return zones
 }
 
-// reverseZones returns the reverse zones that cover a network exactly. A label stands for an octet in
-// IPv4 and a nibble in IPv6, so the network is halved until its length falls on such a boundary.
+// reverseZones returns the reverse zones that cover a network exactly. A label stands for an octet
+// in IPv4 and a nibble in IPv6, so the network is halved until its length falls on such a boundary.
 func reverseZones(network netip.Prefix) []string {
 	addr := network.Addr()
 	bits := network.Bits()
@@ -156,12 +156,12 @@ func OrdersAddresses(p Directive) bool {
 	return p.Name() == "loadbalance" && (prefer || slices.Contains(p.Args(), "weighted"))
 }
 
-// ClusterZones maps zones to the forward zone under which the kubernetes plugin serves this cluster's
-// Services there. The value is empty where another server block takes over. For a name, the longest
-// matching key applies. Only the port of the first kubernetes plugin counts.
+// ClusterZones maps zones to the forward zone under which the kubernetes plugin serves this
+// cluster's Services there. The value is empty where another server block takes over. For a name,
+// the longest matching key applies. Only the port of the first kubernetes plugin counts.
 //
-// domain stands in for the root and for an environment variable. It is also the only zone that counts
-// for a plugin with its own API endpoint, which may serve another cluster.
+// domain stands in for the root and for an environment variable. It is also the only zone that
+// counts for a plugin with its own API endpoint, which may serve another cluster.
 func (c Corefile) ClusterZones(domain string) map[string]string {
 	blocks := c.onKubernetesPort().Blocks()
 	zones := map[string]string{}
@@ -176,7 +176,8 @@ func (c Corefile) ClusterZones(domain string) map[string]string {
 		}
 	}
 
-	// More often the zone lies within the key, such as ".", and counts unless another block has a longer one.
+	// More often the zone lies within the key, such as ".", and counts unless another block has a
+	// longer one.
 	for key, block := range blocks {
 		for _, zone := range block.kubernetesZones(domain) {
 			taken := slices.ContainsFunc(slices.Collect(maps.Keys(blocks)), func(other string) bool {

@@ -6,20 +6,21 @@ import (
 	"strings"
 )
 
-// AlwaysForwarded returns the names in the cluster's zones whose addresses may not follow from the Services
-// alone, because another plugin or server block may answer for them. It errs towards including a name.
-// The quirks of the kubernetes plugin itself, such as ns.dns, are not included, and neither are rules for
-// other types of query. Lines that only turn AAAA off are left to [Corefile.AAAARules], which the caller
-// must apply too.
+// AlwaysForwarded returns the names in the cluster's zones whose addresses may not follow from the
+// Services alone, because another plugin or server block may answer for them. It errs towards
+// including a name. The quirks of the kubernetes plugin itself, such as ns.dns, are not included,
+// and neither are rules for other types of query. Lines that only turn AAAA off are left to
+// [Corefile.AAAARules], which the caller must apply too.
 //
-// files supplies hosts files, and domain is as for [Corefile.ClusterZones]. Zones, hosts entries and
-// rewritten names that lie outside the cluster's zones do not affect the result.
+// files supplies hosts files, and domain is as for [Corefile.ClusterZones]. Zones, hosts entries
+// and rewritten names that lie outside the cluster's zones do not affect the result.
 func (c Corefile) AlwaysForwarded(files Files, domain string) Names {
 	w := walker{files: files, topZones: c.serviceZones(domain)}
 	if len(w.topZones) == 0 {
 		return Names{All: "no kubernetes plugin is known to serve the cluster's zone"}
 	}
-	// The DNS Service may lead to another port, whose block passes only some names on to the plugin.
+	// The DNS Service may lead to another port, whose block passes only some names on to the
+	// plugin.
 	served := c.onKubernetesPort()
 	for _, block := range c {
 		if !slices.ContainsFunc(served, func(other Directive) bool { return other.Pos == block.Pos }) {
@@ -32,8 +33,8 @@ func (c Corefile) AlwaysForwarded(files Files, domain string) Names {
 	return w.result()
 }
 
-// clusterPart adds the names in a part of a cluster zone that its server block may answer otherwise than
-// from the Services.
+// clusterPart adds the names in a part of a cluster zone that its server block may answer otherwise
+// than from the Services.
 func (w *walker) clusterPart(part clusterPart) {
 	w.scope = part.zone
 	if !part.kubernetes {
@@ -82,8 +83,8 @@ func (w *walker) kubernetes(p Directive) {
 	}
 }
 
-// exposesAllServices reports whether an option of the kubernetes plugin is known to have no effect on
-// which Services have a name.
+// exposesAllServices reports whether an option of the kubernetes plugin is known to have no effect
+// on which Services have a name.
 func exposesAllServices(option string) bool {
 	switch option {
 	case "apiserver_burst", "apiserver_max_inflight", "apiserver_qps", "endpoint", "endpoint_pod_names",
@@ -94,15 +95,15 @@ func exposesAllServices(option string) bool {
 	return false
 }
 
-// Dependencies says which answers of the kubernetes plugin can change with endpoints, pods or labels,
-// and so without a change that a watch of Services would report.
+// Dependencies says which answers of the kubernetes plugin can change with endpoints, pods or
+// labels, and so without a change that a watch of Services would report.
 type Dependencies struct {
 	Services bool // the names of existing Services
 	Pods     bool // the names under pod.<zone>
 }
 
-// Dependencies examines the options of the kubernetes plugins that serve the cluster's zones. An unknown
-// option is taken to affect all names. domain is as for [Corefile.ClusterZones].
+// Dependencies examines the options of the kubernetes plugins that serve the cluster's zones. An
+// unknown option is taken to affect all names. domain is as for [Corefile.ClusterZones].
 func (c Corefile) Dependencies(domain string) Dependencies {
 	var d Dependencies
 	for _, part := range c.clusterParts(domain) {
@@ -132,22 +133,24 @@ func mayVerifyPods(option Directive) bool {
 	return mode != "insecure" && mode != "disabled"
 }
 
-// serviceZones returns the zones in which the kubernetes plugin serves this cluster's Services, sorted.
+// serviceZones returns the zones in which the kubernetes plugin serves this cluster's Services,
+// sorted.
 func (c Corefile) serviceZones(domain string) []string {
 	zones := slices.Compact(slices.Sorted(maps.Values(c.ClusterZones(domain))))
 	return slices.DeleteFunc(zones, func(zone string) bool { return zone == "" })
 }
 
-// A clusterPart is a cluster zone, or a subdomain of one, and the server block that gets its queries.
+// A clusterPart is a cluster zone, or a subdomain of one, and the server block that gets its
+// queries.
 type clusterPart struct {
 	zone       string
 	block      Directive
 	kubernetes bool // the block's kubernetes plugin serves Services there
 }
 
-// clusterParts pairs each cluster zone with the server block that CoreDNS would choose for it, which is
-// the one with the longest matching key, and with the blocks that take over its subdomains. A key that
-// is an environment variable may match any zone.
+// clusterParts pairs each cluster zone with the server block that CoreDNS would choose for it,
+// which is the one with the longest matching key, and with the blocks that take over its
+// subdomains. A key that is an environment variable may match any zone.
 func (c Corefile) clusterParts(domain string) (parts []clusterPart) {
 	blocks := c.onKubernetesPort()
 	zones := c.serviceZones(domain)

@@ -10,8 +10,8 @@ import (
 	"github.com/dnsguard/dnsguard/internal/dnswire"
 )
 
-// Names is a set of domain names. The zero value is empty. Two sets that are derived from equivalent
-// configurations are equal under [reflect.DeepEqual]. A set is safe for concurrent use.
+// Names is a set of domain names. The zero value is empty. Two sets that are derived from
+// equivalent configurations are equal under [reflect.DeepEqual]. A set is safe for concurrent use.
 type Names struct {
 	// All, if not empty, means that the set holds every name, and says why:
 	// "Corefile:7: template applies to the whole zone".
@@ -22,8 +22,8 @@ type Names struct {
 	patterns []pattern           // sorted
 }
 
-// A pattern holds the names in a zone that match a regular expression. As in CoreDNS, the expression sees
-// the name in lowercase with a final dot.
+// A pattern holds the names in a zone that match a regular expression. As in CoreDNS, the
+// expression sees the name in lowercase with a final dot.
 type pattern struct {
 	zone []byte
 	expr *regexp.Regexp
@@ -56,7 +56,8 @@ func wireName(name string) ([]byte, error) {
 	return slices.Clone(buf[:n]), nil
 }
 
-// insert adds a name to set, which may be nil. An invalid name is left out, since no query can carry it.
+// insert adds a name to set, which may be nil. An invalid name is left out, since no query can
+// carry it.
 func insert(set map[string]bool, name string) map[string]bool {
 	wire, err := wireName(name)
 	if err != nil {

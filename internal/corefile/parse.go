@@ -14,16 +14,17 @@ import (
 	"github.com/coredns/caddy/caddyfile"
 )
 
-// ErrUnmounted is wrapped by the error for a glob import without files. CoreDNS accepts that, so it may be
-// running a configuration that is valid, but unknown here.
+// ErrUnmounted is wrapped by the error for a glob import without files. CoreDNS accepts that, so it
+// may be running a configuration that is valid, but unknown here.
 var ErrUnmounted = errors.New("matches no available file, so its ConfigMap may not be mounted")
 
-// Files maps paths to the contents of files. Imports are matched by base name, because the directories that
-// CoreDNS mounts them in are unknown. The rest of a path only keeps equal keys of different ConfigMaps apart.
+// Files maps paths to the contents of files. Imports are matched by base name, because the
+// directories that CoreDNS mounts them in are unknown. The rest of a path only keeps equal keys of
+// different ConfigMaps apart.
 type Files map[string]string
 
-// ReadDir reads the files in dir and its subdirectories, by their relative paths. It follows symbolic links
-// to files. A missing directory is treated as empty.
+// ReadDir reads the files in dir and its subdirectories, by their relative paths. It follows
+// symbolic links to files. A missing directory is treated as empty.
 func ReadDir(dir string) (Files, error) {
 	files := Files{}
 	return files, files.read(dir, "")
@@ -75,8 +76,8 @@ func Parse(name string, files Files) (Corefile, error) {
 	return lines, nil
 }
 
-// optionalDir is where k3s and AKS mount the ConfigMap coredns-custom, which need not exist. The manifest
-// mounts it too.
+// optionalDir is where k3s and AKS mount the ConfigMap coredns-custom, which need not exist. The
+// manifest mounts it too.
 const optionalDir = "custom"
 
 // expander replaces imports with the directives that they refer to.

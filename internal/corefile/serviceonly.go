@@ -5,9 +5,9 @@ import (
 	"strings"
 )
 
-// ServiceOnly returns the names that CoreDNS may serve in another way than by passing them to its default
-// "forward .", so that no other resolver can stand in for it. It errs towards including a name, and
-// therefore counts the server blocks of all ports. files supplies hosts files.
+// ServiceOnly returns the names that CoreDNS may serve in another way than by passing them to its
+// default "forward .", so that no other resolver can stand in for it. It errs towards including a
+// name, and therefore counts the server blocks of all ports. files supplies hosts files.
 func (c Corefile) ServiceOnly(files Files) Names {
 	w := walker{files: files, topZones: []string{"."}, scope: "."}
 	if _, ok := c.Blocks()["."]; !ok {

@@ -7,10 +7,10 @@ import (
 	"github.com/coredns/caddy/caddyfile"
 )
 
-// Rejected reports whether CoreDNS's own parser rejects files[name], so that a running CoreDNS keeps its
-// previous configuration. An error from [Parse] does not show that, because CoreDNS accepts some
-// unbalanced braces. Rejected returns false if an import cannot be resolved. It does not check the
-// names or options of plugins.
+// Rejected reports whether CoreDNS's own parser rejects files[name], so that a running CoreDNS
+// keeps its previous configuration. An error from [Parse] does not show that, because CoreDNS
+// accepts some unbalanced braces. Rejected returns false if an import cannot be resolved. It does
+// not check the names or options of plugins.
 func Rejected(name string, files Files) bool {
 	e := expander{files: files, snippets: map[string][]Directive{}}
 	var text strings.Builder
@@ -21,8 +21,8 @@ func Rejected(name string, files Files) bool {
 	return err != nil
 }
 
-// inline writes the last file in stack to out, with the contents of the files that it imports. CoreDNS's
-// parser would look for those at paths that exist only in CoreDNS's pods.
+// inline writes the last file in stack to out, with the contents of the files that it imports.
+// CoreDNS's parser would look for those at paths that exist only in CoreDNS's pods.
 func (e *expander) inline(out *strings.Builder, stack []string) (ok bool) {
 	for line := range strings.SplitSeq(e.files[stack[len(stack)-1]], "\n") {
 		d := Directive{Words: tokens(line)}

@@ -7,8 +7,9 @@ import (
 	"github.com/miekg/dns"
 )
 
-// OnlyForObsoleteTypes reports whether a plugin concerns only queries of type ANY or HINFO (RFC 8482), on which no
-// application depends. A rule for any other type, such as TXT, may be a security measure.
+// OnlyForObsoleteTypes reports whether a plugin concerns only queries of type ANY or HINFO
+// (RFC 8482), on which no application depends. A rule for any other type, such as TXT, may be a
+// security measure.
 func OnlyForObsoleteTypes(p Directive) bool {
 	types := matchedTypes(p)
 	return types != nil && !slices.ContainsFunc(types, func(t string) bool { return t != "ANY" && t != "HINFO" })
@@ -24,8 +25,8 @@ func sparesAddresses(p Directive) bool {
 	return types != nil && !slices.ContainsFunc(types, mayBeAddress)
 }
 
-// matchedTypes returns the types, in uppercase, of the only queries that a plugin answers or alters. It returns
-// nil if the plugin is not known to be limited to some types.
+// matchedTypes returns the types, in uppercase, of the only queries that a plugin answers or
+// alters. It returns nil if the plugin is not known to be limited to some types.
 func matchedTypes(p Directive) []string {
 	switch args := p.Args(); p.Name() {
 	case "template": // template CLASS TYPE, where ANY matches every query

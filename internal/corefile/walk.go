@@ -12,8 +12,8 @@ import (
 	"github.com/miekg/dns"
 )
 
-// A walker collects the names that plugins may answer or alter. It ignores types and classes, and takes
-// a line that it does not understand to apply to every name in scope.
+// A walker collects the names that plugins may answer or alter. It ignores types and classes, and
+// takes a line that it does not understand to apply to every name in scope.
 type walker struct {
 	files    Files
 	topZones []string // the zones being examined; a line that covers one of them entirely sets Names.All
@@ -29,7 +29,8 @@ func (w *walker) result() Names {
 	return w.names
 }
 
-// plugin adds the names of a plugin. The caller handles kubernetes and the plugins that run after it.
+// plugin adds the names of a plugin. The caller handles kubernetes and the plugins that run after
+// it.
 func (w *walker) plugin(p Directive) {
 	switch args := p.Args(); p.Name() {
 	case "any", "chaos", "header", "sign", "transfer": // for special queries, or flags only
@@ -53,12 +54,12 @@ func (w *walker) plugin(p Directive) {
 	}
 }
 
-// podHostsFile is what a hosts plugin without arguments reads. kubelet writes it, so it holds no names of
-// interest.
+// podHostsFile is what a hosts plugin without arguments reads. kubelet writes it, so it holds no
+// names of interest.
 const podHostsFile = "/etc/hosts"
 
-// hosts handles "hosts [FILE [ZONES...]] { ENTRIES }". It adds the entries' names, and the zones for which the
-// plugin may answer beyond those.
+// hosts handles "hosts [FILE [ZONES...]] { ENTRIES }". It adds the entries' names, and the zones
+// for which the plugin may answer beyond those.
 func (w *walker) hosts(p Directive) {
 	file := podHostsFile
 	var zones []string
@@ -83,7 +84,8 @@ func (w *walker) hosts(p Directive) {
 	}
 }
 
-// hostsEntries returns the lines of a hosts plugin's file, if that is mounted, and those of its body.
+// hostsEntries returns the lines of a hosts plugin's file, if that is mounted, and those of its
+// body.
 func (w *walker) hostsEntries(p Directive, file string) (entries string, mounted bool) {
 	var parts []string
 	for _, name := range slices.Sorted(maps.Keys(w.files)) {
@@ -98,8 +100,8 @@ func (w *walker) hostsEntries(p Directive, file string) (entries string, mounted
 	return strings.Join(parts, "\n"), mounted
 }
 
-// hostsEntry adds the names in a line of a hosts file, and the reverse name of its address. It skips options
-// and invalid lines.
+// hostsEntry adds the names in a line of a hosts file, and the reverse name of its address. It
+// skips options and invalid lines.
 func (w *walker) hostsEntry(p Directive, line string) {
 	line, _, _ = strings.Cut(line, "#")
 	fields := strings.Fields(line)
@@ -150,8 +152,8 @@ func templateMatches(p Directive) (exprs []string) {
 	return exprs
 }
 
-// rewrite handles "rewrite [continue|stop] FIELD ...". Rules that see an already rewritten name need no
-// special case: the rule that rewrote it has added the original.
+// rewrite handles "rewrite [continue|stop] FIELD ...". Rules that see an already rewritten name
+// need no special case: the rule that rewrote it has added the original.
 func (w *walker) rewrite(p Directive) {
 	words := p.allArgs()
 	if len(words) < 2 {
@@ -173,8 +175,8 @@ func (w *walker) rewrite(p Directive) {
 	}
 }
 
-// rewriteRule adds the names that a rule matches. Except in a regular expression, CoreDNS appends a dot
-// to from and compares strings, so the suffix "ample.com" matches example.com.
+// rewriteRule adds the names that a rule matches. Except in a regular expression, CoreDNS appends a
+// dot to from and compares strings, so the suffix "ample.com" matches example.com.
 func (w *walker) rewriteRule(p Directive, kind, from string) {
 	literal := dns.Fqdn(strings.ToLower(from))
 	scope := "." + strings.TrimPrefix(dns.Fqdn(w.scope), ".") // how every name below it ends
@@ -239,8 +241,8 @@ func (w *walker) addMatches(line Directive, zone, expr string) {
 	}
 }
 
-// inScope returns the parts of a line's zones that are in scope. Without arguments, a line applies to
-// its whole server block.
+// inScope returns the parts of a line's zones that are in scope. Without arguments, a line applies
+// to its whole server block.
 func (w *walker) inScope(args []string) (zones []string) {
 	if len(args) == 0 {
 		return []string{w.scope}
@@ -266,7 +268,8 @@ func fallsThrough(p Directive, zone string) bool {
 	return found
 }
 
-// zoneArgs normalizes a plugin's zones. Like a server block's, they may have a transport and a port.
+// zoneArgs normalizes a plugin's zones. Like a server block's, they may have a transport and a
+// port.
 func zoneArgs(args []string) (zones []string) {
 	for _, a := range (Directive{Words: args}).Addresses() {
 		zones = append(zones, a.Zones...)

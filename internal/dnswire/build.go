@@ -153,6 +153,6 @@ func AgeTTL(msg []byte, off int, age uint32) {
 	SetTTL(msg, off, ttl-min(ttl, age))
 }
 
-// IsBlock reports whether an extended error is Blocked, Censored or Filtered (RFC 8914 sections 4.16
-// to 4.18): the server has withheld the answer on purpose.
+// IsBlock reports whether an extended error is Blocked, Censored or Filtered (RFC 8914 sections
+// 4.16 to 4.18): the server has withheld the answer on purpose.
 func IsBlock(ede uint16) bool { return ede >= EDEBlocked && ede <= EDEFiltered }

@@ -1,8 +1,8 @@
 // Package dnswire handles DNS messages in wire format where parsing them fully would cost too much.
 //
 // A cache hit needs only the question and EDNS data of the query ([ParseQuery]) and a few patched
-// bytes in a packed response ([AppendOPT], [AgeTTL]). None of these allocate. Upstream responses are
-// matched here ([IsResponseTo]) and parsed by github.com/miekg/dns.
+// bytes in a packed response ([AppendOPT], [AgeTTL]). None of these allocate. Upstream responses
+// are matched here ([IsResponseTo]) and parsed by github.com/miekg/dns.
 //
 // # Invariants
 //

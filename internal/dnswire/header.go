@@ -14,8 +14,8 @@ const (
 	typeClassLen = 4 // section 4.1.2; they follow the qname
 )
 
-// Offsets in a record from the end of its owner name (RFC 1035 section 4.1.3). An OPT record has its
-// own fields in place of the class and the TTL (RFC 6891 section 6.1).
+// Offsets in a record from the end of its owner name (RFC 1035 section 4.1.3). An OPT record has
+// its own fields in place of the class and the TTL (RFC 6891 section 6.1).
 const (
 	rrType        = 0
 	rrUDPSize     = 2

@@ -128,7 +128,8 @@ func PlainNameLen(msg []byte, off int) (int, error) {
 	return 0, errName
 }
 
-// Pointer holds the bits that mark the first byte of a compression pointer (RFC 1035 section 4.1.4).
+// Pointer holds the bits that mark the first byte of a compression pointer (RFC 1035 section
+// 4.1.4).
 const Pointer = 0xc0
 
 // nameEnd validates the possibly compressed name at off and returns the offset that

@@ -153,8 +153,8 @@ func (q *Query) parseAdditional(msg []byte, off int, count uint16) Verdict {
 	return Accept
 }
 
-// parseOptions parses the RDATA of an OPT record, which ends at offset end, and reports whether it is
-// well formed.
+// parseOptions parses the RDATA of an OPT record, which ends at offset end, and reports whether it
+// is well formed.
 func (q *Query) parseOptions(data []byte, end int) bool {
 	for len(data) > 0 {
 		code, value, rest, ok := cutOption(data)

@@ -8,8 +8,8 @@ import (
 	"time"
 )
 
-// StuckAfter is how long the daemon may be unready before that is logged as a warning. A start takes
-// a few seconds, including the wait for a previous daemon to drain.
+// StuckAfter is how long the daemon may be unready before that is logged as a warning. A start
+// takes a few seconds, including the wait for a previous daemon to drain.
 const StuckAfter = 30 * time.Second
 
 // Conditions holds the findings that components report for as long as they apply, at most one of
@@ -78,9 +78,9 @@ func (c *Conditions) logger(k Kind) *slog.Logger {
 	return c.log.With("code", k.Code, "subject", k.Subject)
 }
 
-// WarnIfStuck logs the reasons for not being ready as warnings, once that has lasted for [StuckAfter].
-// It must be called periodically, and logs only once until the daemon has been ready again. It also
-// warns once about the findings of a booting node that still apply after that time.
+// WarnIfStuck logs the reasons for not being ready as warnings, once that has lasted for
+// [StuckAfter]. It must be called periodically, and logs only once until the daemon has been ready
+// again. It also warns once about the findings of a booting node that still apply after that time.
 func (c *Conditions) WarnIfStuck() {
 	c.mu.Lock()
 	defer c.mu.Unlock()

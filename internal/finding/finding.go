@@ -40,8 +40,9 @@ type Kind struct {
 	Code     string   `json:"code"`
 	Severity Severity `json:"severity"`           // the default; see [Kind.As]
 	NotReady bool     `json:"notReady,omitempty"` // the finding makes /readyz fail
-	// Subject is the workload, DNS pod or part of dnsguard that the finding is about, if it is about a
-	// single one. Findings with different subjects are set, cleared and listed independently.
+	// Subject is the workload, DNS pod or part of dnsguard that the finding is about, if it is
+	// about a single one. Findings with different subjects are set, cleared and listed
+	// independently.
 	Subject string `json:"subject,omitempty"`
 }
 

@@ -27,8 +27,8 @@ func templateRcode(effect corefile.AAAAEffect) (rcode int, ok bool) {
 	}
 }
 
-// withEffect returns CoreDNS's response for n, given the kubernetes plugin's response m, which must have
-// come from n.Response for s. It returns nil if the response is not known.
+// withEffect returns CoreDNS's response for n, given the kubernetes plugin's response m, which must
+// have come from n.Response for s. It returns nil if the response is not known.
 func withEffect(effect corefile.AAAAEffect, m *dns.Msg, n search.ClusterName, s search.Service) *dns.Msg {
 	switch effect {
 	case corefile.AAAAUnchanged:

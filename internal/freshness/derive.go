@@ -11,8 +11,8 @@ import (
 	"github.com/dnsguard/dnsguard/resolver/search"
 )
 
-// Cut returns the NXDOMAIN cut of a name (see [search.ClusterName.Cut]). It returns nil if there is none,
-// or if the name or its cut is always forwarded.
+// Cut returns the NXDOMAIN cut of a name (see [search.ClusterName.Cut]). It returns nil if there is
+// none, or if the name or its cut is always forwarded.
 //
 // rcode is CoreDNS's response code for the name and qtype if the cut does not exist.
 func (t *Tracker) Cut(name []byte, qtype uint16) (cut []byte, rcode uint16) {
@@ -44,12 +44,12 @@ func (t *Tracker) SeenWithin(name []byte, d time.Duration) bool {
 	return exists && t.services.ServicesAge() <= d
 }
 
-// StaleResponse returns CoreDNS's response to an A or AAAA query according to the last known Services.
-// It returns nil if they do not determine it. They never expire, because kube-proxy's rules are equally
-// old when the API server is down.
+// StaleResponse returns CoreDNS's response to an A or AAAA query according to the last known
+// Services. It returns nil if they do not determine it. They never expire, because kube-proxy's
+// rules are equally old when the API server is down.
 //
-// A failing watch misses new Services. NXDOMAIN is then returned only in an outage, when the lookup would
-// fail anyway.
+// A failing watch misses new Services. NXDOMAIN is then returned only in an outage, when the lookup
+// would fail anyway.
 func (t *Tracker) StaleResponse(name []byte, qtype uint16, outage bool) *dns.Msg {
 	rules := t.rules.Load()
 	n := rules.parse(name)
@@ -67,8 +67,9 @@ func (t *Tracker) StaleResponse(name []byte, qtype uint16, outage bool) *dns.Msg
 	return withEffect(rules.aaaaEffect(name, qtype), m, n, searchService(s))
 }
 
-// skipStep returns NXDOMAIN for a search step outside the cluster that precedes the name of a ClusterIP Service, so
-// that the client goes on to that name. It returns nil for any other step. There are two kinds:
+// skipStep returns NXDOMAIN for a search step outside the cluster that precedes the name of a
+// ClusterIP Service, so that the client goes on to that name. It returns nil for any other step.
+// There are two kinds:
 //
 //	cart.shop.svc.cluster.local.corp.example   the full name in a search domain of the node
 //	cart.shop.svc                              the name as given; only in an outage, and if no rule applies to it

@@ -20,9 +20,9 @@ const (
 	// confirmedLifetime is the limit for changes that the watch does not report, such as a rewrite
 	// rule's. It is the TTL of kubeadm's Corefile.
 	confirmedLifetime = 30 * time.Second
-	// maxExtension is the largest ratio of a lifetime to the TTL. It takes CoreDNS's default of 5 s to
-	// confirmedLifetime. A TTL that has nearly run out in CoreDNS's cache makes clients query more
-	// often, so such a response is replaced sooner.
+	// maxExtension is the largest ratio of a lifetime to the TTL. It takes CoreDNS's default of 5 s
+	// to confirmedLifetime. A TTL that has nearly run out in CoreDNS's cache makes clients query
+	// more often, so such a response is replaced sooner.
 	maxExtension = 6
 )
 
@@ -35,8 +35,8 @@ const (
 	volatile                  // the answer contradicts the watch, or can change without an event
 )
 
-// Lifetime returns how long the response m stays fresh, as the cache's Policy.Lifetime. chain holds the
-// queried name, followed by the targets of its CNAME records.
+// Lifetime returns how long the response m stays fresh, as the cache's Policy.Lifetime. chain holds
+// the queried name, followed by the targets of its CNAME records.
 func (t *Tracker) Lifetime(chain [][]byte, m *dns.Msg, ttl time.Duration) (lifetime time.Duration, replaced bool) {
 	var last evidence
 	for i, name := range chain {

@@ -15,7 +15,8 @@ type Rules struct {
 	Zones Zones
 	// AlwaysForwarded holds the names that something other than the kubernetes plugin may answer.
 	AlwaysForwarded corefile.Names
-	// ServiceOnly holds the names that CoreDNS does not simply forward. No cached answer depends on it.
+	// ServiceOnly holds the names that CoreDNS does not simply forward. No cached answer depends on
+	// it.
 	ServiceOnly corefile.Names
 	// AAAA says for which of the cluster's other names the Corefile turns AAAA off, and how.
 	AAAA corefile.AAAARules

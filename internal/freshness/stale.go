@@ -15,19 +15,20 @@ const (
 	headlessOutageStale = time.Hour
 )
 
-// podDependence says which responses for a name may depend on a Service's pods. That limits how long
-// they are served after their expiry:
+// podDependence says which responses for a name may depend on a Service's pods. That limits how
+// long they are served after their expiry:
 //
 //	                negative response   response with data
 //	noResponses     as configured       as configured
 //	dataResponses   as configured       5 min, or 1 h in an outage
 //	allResponses    5 min               5 min, or 1 h in an outage
 //
-// In an outage, negative responses keep their configured limit. They include the search steps, so they
-// must outlast the data that those lead to. With [Rules.Strict], an outage does not extend the 5 min
-// of a response with data.
+// In an outage, negative responses keep their configured limit. They include the search steps, so
+// they must outlast the data that those lead to. With [Rules.Strict], an outage does not extend the
+// 5 min of a response with data.
 //
-// The cache applies [Tracker.LimitName] to both columns, and then [Tracker.LimitData] to the second.
+// The cache applies [Tracker.LimitName] to both columns, and then [Tracker.LimitData] to the
+// second.
 type podDependence uint8
 
 const (
@@ -58,8 +59,8 @@ func (t *Tracker) podDependence(name []byte) podDependence {
 	}
 }
 
-// LimitName lowers the limits of every response for a name under a Service that may be headless. Such
-// a name appears and disappears with the pods.
+// LimitName lowers the limits of every response for a name under a Service that may be headless.
+// Such a name appears and disappears with the pods.
 func (t *Tracker) LimitName(name []byte, p cache.TTLPolicy) cache.TTLPolicy {
 	if t.podDependence(name) == allResponses {
 		p.Stale = min(p.Stale, headlessStale)
@@ -67,8 +68,8 @@ func (t *Tracker) LimitName(name []byte, p cache.TTLPolicy) cache.TTLPolicy {
 	return p
 }
 
-// LimitData implements [cache.Policy.LimitData]. It lowers the limits of a response that may hold pods'
-// addresses, even in an outage, because a reused address can lead to another tenant's pod.
+// LimitData implements [cache.Policy.LimitData]. It lowers the limits of a response that may hold
+// pods' addresses, even in an outage, because a reused address can lead to another tenant's pod.
 func (t *Tracker) LimitData(owner []byte, p cache.TTLPolicy) cache.TTLPolicy {
 	if t.podDependence(owner) == noResponses {
 		return p

@@ -11,8 +11,8 @@ import (
 	"github.com/dnsguard/dnsguard/resolver/search"
 )
 
-// batchInterval is the minimum time between invalidations, each of which scans the cache. It must be
-// below ShortLifetime.
+// batchInterval is the minimum time between invalidations, each of which scans the cache. It must
+// be below ShortLifetime.
 const batchInterval = time.Second
 
 // Services looks up the cluster's Services. [kube.Watcher] implements it.
@@ -77,8 +77,8 @@ func serviceName(n search.ClusterName) kube.Name {
 	return kube.Name{Namespace: n.Namespace, Name: n.Service}
 }
 
-// serviceOf returns the last known state of the Service that n would belong to, or the zero Service. It
-// also reports whether the watch is current.
+// serviceOf returns the last known state of the Service that n would belong to, or the zero
+// Service. It also reports whether the watch is current.
 func (t *Tracker) serviceOf(n search.ClusterName) (s kube.Service, current bool) {
 	if n.Place == search.Outside {
 		return s, false

@@ -8,21 +8,22 @@ import (
 )
 
 const (
-	// Servers other than the DNS Service may be far away, or may have to resolve the probe recursively.
-	// Both transports are down after 2 s, which is also the timeout of CoreDNS's forward plugin.
+	// Servers other than the DNS Service may be far away, or may have to resolve the probe
+	// recursively. Both transports are down after 2 s, which is also the timeout of CoreDNS's
+	// forward plugin.
 	serverProbes   = 3
 	serverInterval = 500 * time.Millisecond
 	// minSilence is the time without a response before a path is checked. It rate-limits checks.
 	minSilence = 500 * time.Millisecond
 
-	// A check lasts at least this many round trips of a node probe and, once the path is down and there is
-	// no hurry, of a pod probe.
+	// A check lasts at least this many round trips of a node probe and, once the path is down and
+	// there is no hurry, of a pod probe.
 	nodeRoundTrips = 2
 	podRoundTrips  = 3
 )
 
-// check is one series of node probes that finds out whether a path is down. Any response on the path
-// cancels it. Pod probes run alongside, to tell an outage from a node that is cut off.
+// check is one series of node probes that finds out whether a path is down. Any response on the
+// path cancels it. Pod probes run alongside, to tell an outage from a node that is cut off.
 type check struct {
 	path         *path
 	lastResponse time.Time     // before the check
@@ -77,7 +78,8 @@ func (m *Monitor) planCheck(p *path) *check {
 	}
 }
 
-// collectCheck sends the probes of c. It returns false as soon as the path has responded or ctx has ended.
+// collectCheck sends the probes of c. It returns false as soon as the path has responded or ctx has
+// ended.
 func (m *Monitor) collectCheck(ctx context.Context, c *check) (completed bool) {
 	if !m.staysSilent(ctx, c, c.delay) {
 		return false
@@ -96,7 +98,8 @@ func (m *Monitor) collectCheck(ctx context.Context, c *check) (completed bool) {
 		c.pods.endInterval()
 	}
 
-	// If this process was short of CPU, the probes left late, so their responses get as much extra time.
+	// If this process was short of CPU, the probes left late, so their responses get as much extra
+	// time.
 	overrun := time.Since(c.began) - time.Duration(c.probes)*c.interval
 	return m.staysSilent(ctx, c, overrun)
 }
@@ -130,7 +133,8 @@ func (m *Monitor) checkSiblings(p *path, since time.Time) {
 	}
 }
 
-// staysSilent waits for d, and reports whether the path has still not responded. It is false if ctx ends.
+// staysSilent waits for d, and reports whether the path has still not responded. It is false if ctx
+// ends.
 func (m *Monitor) staysSilent(ctx context.Context, c *check, d time.Duration) bool {
 	if !ctxtime.Sleep(ctx, d) {
 		return false

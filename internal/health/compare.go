@@ -13,8 +13,8 @@ import (
 // limits a path's comparisons to 4 probes a second, and allows for three short ones in 10 s.
 const compareBackoff = 9
 
-// comparison sends node probes and pod probes in pairs, to find a node that reaches only some endpoints
-// of the DNS Service. A check cannot, because one response passes it.
+// comparison sends node probes and pod probes in pairs, to find a node that reaches only some
+// endpoints of the DNS Service. A check cannot, because one response passes it.
 type comparison struct {
 	path  *path
 	from  State // of the path at the start: Healthy or CutOff
@@ -52,7 +52,8 @@ func (m *Monitor) comparisonDue(p *path) bool {
 	}
 }
 
-// collectComparison sends pairs of probes until they suffice for a decision, or a check has changed the state.
+// collectComparison sends pairs of probes until they suffice for a decision, or a check has changed
+// the state.
 func (m *Monitor) collectComparison(c *comparison) {
 	ctx, cancel := context.WithCancel(m.ctx)
 	var probes sync.WaitGroup
@@ -69,8 +70,8 @@ func (m *Monitor) collectComparison(c *comparison) {
 			return
 		}
 
-		// These probes stay out of the path's probeLog. AnsweredNodeProbes would otherwise count more
-		// probes than a pod sends in the same time, and make packet loss look like a policy.
+		// These probes stay out of the path's probeLog. AnsweredNodeProbes would otherwise count
+		// more probes than a pod sends in the same time, and make packet loss look like a policy.
 		probes.Go(func() {
 			err := m.send(ctx, c.path, server)
 			c.node.record(err == nil)
@@ -98,7 +99,8 @@ func (m *Monitor) collectComparison(c *comparison) {
 	}
 }
 
-// concludeComparison applies the decision on a comparison, unless a check has changed the state meanwhile.
+// concludeComparison applies the decision on a comparison, unless a check has changed the state
+// meanwhile.
 func (m *Monitor) concludeComparison(c *comparison) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -8,8 +8,8 @@ import (
 	"github.com/dnsguard/dnsguard/resolver/upstream"
 )
 
-// answering returns a network that answers the given shares of the probes. Its losses are the same in
-// every run.
+// answering returns a network that answers the given shares of the probes. Its losses are the same
+// in every run.
 func answering(node, pods float64) network {
 	chance := map[sent]*rand.Rand{}
 	return dropIf(func(s sent) bool {

@@ -1,5 +1,5 @@
-// Package health decides whether the node can reach kube-dns and its other upstreams. The forwarder,
-// the access policy, readiness and the status all read it from here.
+// Package health decides whether the node can reach kube-dns and its other upstreams. The
+// forwarder, the access policy, readiness and the status all read it from here.
 //
 // A path is a server's address over UDP or TCP. A probe is a query on a new flow. A node probe is
 // sent from the node's address, and a pod probe from a pod's.
@@ -17,27 +17,29 @@
 //	Outage ─── a check fails only for the node ───► CutOff
 //	       ◄── a check fails for pods too ─────────
 //
-// REFUSED from the DNS Service does not count as a response. The Service as a whole has the best state of
-// its IP families, and one more for a CoreDNS that started while the API server was down:
+// REFUSED from the DNS Service does not count as a response. The Service as a whole has the best
+// state of its IP families, and one more for a CoreDNS that started while the API server was down:
 //
 //	Healthy ─── a sync check gets only SERVFAIL ───► Unsynced
 //	        ◄── any other response ─────────────────
 //
-// While the Service is in Outage or Unsynced, the resolver serves stale answers. In CutOff, package intercept
-// leaves all queries to kube-proxy. The access policy goes by [Monitor.StateFor], which ignores Unsynced.
+// While the Service is in Outage or Unsynced, the resolver serves stale answers. In CutOff, package
+// intercept leaves all queries to kube-proxy. The access policy goes by [Monitor.StateFor], which
+// ignores Unsynced.
 //
 // # Evidence and decisions
 //
-// Callers only suspect a failure; they never set a state. The [Monitor] then collects evidence, and a pure
-// function in policy.go decides:
+// Callers only suspect a failure; they never set a state. The [Monitor] then collects evidence, and
+// a pure function in policy.go decides:
 //
 //	test        question                      requested by     collected in  decided by
 //	check       is the path down?             Suspect          check.go      judgeCheck
 //	comparison  do pods get more responses?   Suspect          compare.go    judgeComparison
 //	sync check  can CoreDNS deny a name?      SuspectUnsynced  unsynced.go   judgeSync
 //
-// A path is polled only while it is slow or not Healthy (poll.go). [Monitor.Observe] reports each change
-// with its evidence. zones.go changes no state: it finds configured zones that kube-dns does not know.
+// A path is polled only while it is slow or not Healthy (poll.go). [Monitor.Observe] reports each
+// change with its evidence. zones.go changes no state: it finds configured zones that kube-dns does
+// not know.
 //
 // # Package access
 //

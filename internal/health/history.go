@@ -8,17 +8,20 @@ import (
 	"github.com/dnsguard/dnsguard/internal/util/tail"
 )
 
-// keptAnswers covers 3 s of node probes, which outlasts the probing of a pod that they are compared with.
+// keptAnswers covers 3 s of node probes, which outlasts the probing of a pod that they are compared
+// with.
 const keptAnswers = int(3*time.Second/ProbeInterval) + 1
 
-// responses tracks whether a path works, from the responses to its queries and probes. A response counts
-// only if its query was sent after the path was last suspected: an older one says nothing about the present.
+// responses tracks whether a path works, from the responses to its queries and probes. A response
+// counts only if its query was sent after the path was last suspected: an older one says nothing
+// about the present.
 type responses struct {
 	last        time.Time // when the latest that counted arrived; zero if none has
 	suspectedAt time.Time
 }
 
-// suspect records a sign of failure. Until a response counts, further signs belong to the same failure.
+// suspect records a sign of failure. Until a response counts, further signs belong to the same
+// failure.
 func (r *responses) suspect() {
 	if !r.suspectedAt.After(r.last) {
 		r.suspectedAt = time.Now()
@@ -82,8 +85,8 @@ func countBetween(times []time.Time, from, to time.Time) (n int) {
 	return n
 }
 
-// tally counts at most one answered probe per interval, because many responses arrive at once when a
-// hung server resumes.
+// tally counts at most one answered probe per interval, because many responses arrive at once when
+// a hung server resumes.
 type tally struct {
 	answered atomic.Int32
 	counted  int

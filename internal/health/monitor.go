@@ -95,16 +95,17 @@ func (m *Monitor) Changed() <-chan struct{} {
 	return m.changed
 }
 
-// State returns the best state of the DNS Service in any IP family. It is Starting until the Service
-// has responded once, however many checks have failed, and never afterwards.
+// State returns the best state of the DNS Service in any IP family. It is Starting until the
+// Service has responded once, however many checks have failed, and never afterwards.
 func (m *Monitor) State() State {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.serviceState()
 }
 
-// OnlyOverTCP reports whether the DNS Service answers the node over TCP, and not at all over UDP. That is
-// false for a node that reaches only some endpoints, whose TCP connections fail as often as its UDP flows.
+// OnlyOverTCP reports whether the DNS Service answers the node over TCP, and not at all over UDP.
+// That is false for a node that reaches only some endpoints, whose TCP connections fail as often as
+// its UDP flows.
 func (m *Monitor) OnlyOverTCP() bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -129,7 +130,8 @@ func (m *Monitor) Responded(id upstream.Path, sent time.Time) {
 	}
 }
 
-// Suspect implements [upstream.Health]. It requests a check and a comparison of a path that may have failed.
+// Suspect implements [upstream.Health]. It requests a check and a comparison of a path that may
+// have failed.
 func (m *Monitor) Suspect(id upstream.Path) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -139,8 +141,8 @@ func (m *Monitor) Suspect(id upstream.Path) {
 	}
 }
 
-// SuspectService requests a check of the DNS Service, for a caller that forwards no queries.
-// Unlike Suspect it requests no comparison, which is what finds a node that reaches only some endpoints.
+// SuspectService requests a check of the DNS Service, for a caller that forwards no queries. Unlike
+// Suspect it requests no comparison, which is what finds a node that reaches only some endpoints.
 func (m *Monitor) SuspectService() {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -260,8 +260,8 @@ func TestResponsesReplaceProbes(t *testing.T) {
 	})
 }
 
-// A check begins up to minSilence after its path was first suspected. A response to a query from that
-// interval does not prove a recovery.
+// A check begins up to minSilence after its path was first suspected. A response to a query from
+// that interval does not prove a recovery.
 func TestOutageEndsOnlyWithResponseToLaterQuery(t *testing.T) {
 	run(t, healthy, func(f *fake) {
 		f.Responded(udp4, time.Now())

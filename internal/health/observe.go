@@ -36,22 +36,24 @@ type Evidence struct {
 	Err          error // in a check: of the last node probe that has ended, if any has failed yet
 }
 
-// Observe has f called for every later change of a state. f runs under the Monitor's lock, which queries
-// need too, so it must neither block nor call the Monitor.
+// Observe has f called for every later change of a state. f runs under the Monitor's lock, which
+// queries need too, so it must neither block nor call the Monitor.
 func (m *Monitor) Observe(f func(Change)) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.observer = f
 }
 
-// report passes c to the observer, if it is a change and not just the effect of Close. It requires m.mu.
+// report passes c to the observer, if it is a change and not just the effect of Close. It requires
+// m.mu.
 func (m *Monitor) report(c Change) {
 	if m.observer != nil && c.From != c.To && m.ctx.Err() == nil {
 		m.observer(c)
 	}
 }
 
-// reportService records and reports the state of the DNS Service, if it differs from before. It requires m.mu.
+// reportService records and reports the state of the DNS Service, if it differs from before. It
+// requires m.mu.
 func (m *Monitor) reportService(before State, why Evidence) {
 	now := m.serviceState()
 	switch {

@@ -29,8 +29,8 @@ type path struct {
 	nextComparison time.Time // the earliest start of another
 }
 
-// primary reports whether the path decides the state of its server. That is UDP, as for most clients,
-// unless the configuration forbids it.
+// primary reports whether the path decides the state of its server. That is UDP, as for most
+// clients, unless the configuration forbids it.
 func (p *path) primary() bool { return p.Transport == p.server.Paths[0].Transport }
 
 // decidesService reports whether the path decides the state of the DNS Service, which its TCP
@@ -54,11 +54,12 @@ func (p *path) slow() bool {
 	return p.responseTimeout() > time.Duration(probes)*interval
 }
 
-// needsPolling includes slow paths, so that an outdated round-trip time does not delay later checks.
+// needsPolling includes slow paths, so that an outdated round-trip time does not delay later
+// checks.
 func (p *path) needsPolling() bool { return p.state != Healthy || p.slow() }
 
-// suspect records that p may have failed, and requests a check. Only the response to a later query or
-// probe cancels that check.
+// suspect records that p may have failed, and requests a check. Only the response to a later query
+// or probe cancels that check.
 func (p *path) suspect() {
 	p.responses.suspect()
 	p.requestCheck()

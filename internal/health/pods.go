@@ -38,9 +38,10 @@ func (m *Monitor) PodAnswered() {
 	}
 }
 
-// SendNodeProbe probes the DNS Service from the node in the IP family of server, because a pod probe is
-// unanswered. If that family is down, it probes the other. Callers share one probe per [ProbeInterval].
-// Each probe also requests a check, so that an outage is found even if no query is forwarded.
+// SendNodeProbe probes the DNS Service from the node in the IP family of server, because a pod
+// probe is unanswered. If that family is down, it probes the other. Callers share one probe per
+// [ProbeInterval]. Each probe also requests a check, so that an outage is found even if no query is
+// forwarded.
 func (m *Monitor) SendNodeProbe(server netip.Addr) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -58,8 +59,8 @@ func (m *Monitor) SendNodeProbe(server netip.Addr) {
 	}
 }
 
-// AnsweredNodeProbes returns how many of the node's probes in the IP family of server were sent in [from, to]
-// and have been answered. It remembers at least the last 3 s.
+// AnsweredNodeProbes returns how many of the node's probes in the IP family of server were sent in
+// [from, to] and have been answered. It remembers at least the last 3 s.
 func (m *Monitor) AnsweredNodeProbes(server netip.Addr, from, to time.Time) int {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -81,8 +82,8 @@ func (m *Monitor) SentNodeProbes(server netip.Addr, from, to time.Time) int {
 
 // StateFor returns the state of the DNS Service in the IP family of server, which is down if the
 // Service has no such ClusterIP. It is never Outage while another family responds: kube-dns is up
-// then, so lost probes must not extend a lease, and the result is CutOff. It is never Unsynced either,
-// because an unsynced CoreDNS still answers pod probes.
+// then, so lost probes must not extend a lease, and the result is CutOff. It is never Unsynced
+// either, because an unsynced CoreDNS still answers pod probes.
 func (m *Monitor) StateFor(server netip.Addr) State {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -101,8 +102,8 @@ func (m *Monitor) StateFor(server netip.Addr) State {
 	return Outage
 }
 
-// OtherFamilyResponded reports whether the DNS Service is healthy in an IP family other than that of
-// server, and has responded there since the given time.
+// OtherFamilyResponded reports whether the DNS Service is healthy in an IP family other than that
+// of server, and has responded there since the given time.
 func (m *Monitor) OtherFamilyResponded(server netip.Addr, since time.Time) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -116,7 +117,8 @@ func (m *Monitor) otherFamilyResponded(own *path, since time.Time) bool {
 	})
 }
 
-// servicePath returns the primary path to the DNS Service in an IP family, or nil. It requires m.mu.
+// servicePath returns the primary path to the DNS Service in an IP family, or nil. It requires
+// m.mu.
 func (m *Monitor) servicePath(family netip.Addr) *path {
 	for _, p := range m.paths {
 		if p.decidesService() && p.Addr.Addr().Is4() == family.Is4() {

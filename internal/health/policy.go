@@ -3,8 +3,9 @@ package health
 // State is the health of a path, or of the DNS Service.
 type State uint8
 
-// The states, from worst to best. The order matters: the Service takes the maximum of its paths.
-// A state takes effect through [State.Down], [State.Failing], [Monitor.StateFor] and decide in package intercept.
+// The states, from worst to best. The order matters: the Service takes the maximum of its paths. A
+// state takes effect through [State.Down], [State.Failing], [Monitor.StateFor] and decide in
+// package intercept.
 const (
 	Starting State = iota // the path has neither responded nor failed a check; see also [Monitor.State]
 	Outage                // the server does not respond
@@ -45,16 +46,18 @@ func judgeCheck(e checkEvidence) (next State, down bool) {
 		// Staying cut off takes less evidence, so that packet loss does not make the state flap.
 		return CutOff, true
 	default:
-		// An overloaded CoreDNS still answers a few pod probes. Bypassing the cache would add to its load.
+		// An overloaded CoreDNS still answers a few pod probes. Bypassing the cache would add to
+		// its load.
 		return Outage, true
 	}
 }
 
-// A comparison is a sequential probability ratio test (Wald) of whether the node is answered less than
-// two thirds as often as its pods. TestComparisonErrorRates simulates the figures below.
+// A comparison is a sequential probability ratio test (Wald) of whether the node is answered less
+// than two thirds as often as its pods. TestComparisonErrorRates simulates the figures below.
 const (
-	// The score rises with each answered pod probe, and falls with each answered node probe. The ratio
-	// of the weights is the two thirds above. The further a limit below is from 0, the rarer a wrong decision.
+	// The score rises with each answered pod probe, and falls with each answered node probe. The
+	// ratio of the weights is the two thirds above. The further a limit below is from 0, the rarer
+	// a wrong decision.
 	podWeight  = 2
 	nodeWeight = 3
 	// Uniform loss, at any rate, reaches cutOffScore in fewer than 1 of 5,000 comparisons. A node
@@ -62,8 +65,8 @@ const (
 	cutOffScore = 36
 	// A node that reaches one of two endpoints gets to recoveryScore in 1 of 15,000.
 	recoveryScore = -20
-	// The state stays once the score is keepScore from 0 in its favour. That takes less evidence than a
-	// change, because a comparison can be repeated.
+	// The state stays once the score is keepScore from 0 in its favour. That takes less evidence
+	// than a change, because a comparison can be repeated.
 	keepScore = 6
 	// maxPairs ends a comparison that reaches none of these scores. The state then stays.
 	maxPairs = 100
@@ -88,11 +91,12 @@ func judgeComparison(current State, podsAnswered, nodeAnswered int) (next State,
 }
 
 const (
-	// unsyncedAfter is how many SERVFAILs, without any other answer, show that all endpoints are unsynced.
-	// If only one of two is, one sync check in four billion is wrong. That margin is needed because
-	// clients' SERVFAILs then make every node check about once a second.
+	// unsyncedAfter is how many SERVFAILs, without any other answer, show that all endpoints are
+	// unsynced. If only one of two is, one sync check in four billion is wrong. That margin is
+	// needed because clients' SERVFAILs then make every node check about once a second.
 	unsyncedAfter = 32
-	// maxSyncProbes allows for dead endpoints, which stay in the Service while the API server is down.
+	// maxSyncProbes allows for dead endpoints, which stay in the Service while the API server is
+	// down.
 	maxSyncProbes = 8 * unsyncedAfter
 )
 

@@ -6,16 +6,17 @@ import (
 	"time"
 )
 
-// A path that is down or slow is polled with exponential backoff. Only one path of a server, the lead
-// (see isLead), is polled often, since the others are checked when it recovers. So leadPollInterval, plus
-// jitter, is how long the end of an outage can go unnoticed.
+// A path that is down or slow is polled with exponential backoff. Only one path of a server, the
+// lead (see isLead), is polled often, since the others are checked when it recovers. So
+// leadPollInterval, plus jitter, is how long the end of an outage can go unnoticed.
 const (
 	initialBackoff    = 100 * time.Millisecond
 	leadPollInterval  = time.Second
 	otherPollInterval = 10 * time.Second
 )
 
-// watchPath is the goroutine of p. It runs the requested checks, and polls p while it is down or slow.
+// watchPath is the goroutine of p. It runs the requested checks, and polls p while it is down or
+// slow.
 func (m *Monitor) watchPath(ctx context.Context, p *path) {
 	backoff := initialBackoff
 	for ctx.Err() == nil {
@@ -55,8 +56,8 @@ func (m *Monitor) pollInterval(p *path) time.Duration {
 	}
 }
 
-// isLead reports whether p is the primary path of its server that responded last. In a tie, the server's
-// first path leads. It requires m.mu.
+// isLead reports whether p is the primary path of its server that responded last. In a tie, the
+// server's first path leads. It requires m.mu.
 func (m *Monitor) isLead(p *path) bool {
 	for other := range m.siblings(p) {
 		respondedLater := other.responses.last.After(p.responses.last)
@@ -68,8 +69,9 @@ func (m *Monitor) isLead(p *path) bool {
 	return p.primary()
 }
 
-// poll sends one node probe and, if p is down, one pod probe. A pod probe that contradicts the state
-// leads to a check: a lost one at the next poll, and an answered one in [Monitor.PodAnswered].
+// poll sends one node probe and, if p is down, one pod probe. A pod probe that contradicts the
+// state leads to a check: a lost one at the next poll, and an answered one in
+// [Monitor.PodAnswered].
 func (m *Monitor) poll(p *path) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

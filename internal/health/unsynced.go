@@ -10,11 +10,12 @@ import (
 	"github.com/dnsguard/dnsguard/internal/util/wakeup"
 )
 
-// syncInterval is the mean time between two sync checks, and between probes while CoreDNS is unsynced.
+// syncInterval is the mean time between two sync checks, and between probes while CoreDNS is
+// unsynced.
 const syncInterval = time.Second
 
-// SuspectUnsynced implements [upstream.Health]. It requests a check of whether CoreDNS is [Unsynced],
-// which takes one probe if all endpoints work.
+// SuspectUnsynced implements [upstream.Health]. It requests a check of whether CoreDNS is
+// [Unsynced], which takes one probe if all endpoints work.
 func (m *Monitor) SuspectUnsynced() {
 	wakeup.Signal(m.syncCheckDue)
 }
@@ -38,8 +39,8 @@ func (m *Monitor) watchSync() {
 	}
 }
 
-// collectSync sends probes until they suffice for a decision, or none can be sent. Each follows the previous
-// response at once, because lookups get SERVFAIL instead of stale answers until then.
+// collectSync sends probes until they suffice for a decision, or none can be sent. Each follows the
+// previous response at once, because lookups get SERVFAIL instead of stale answers until then.
 func (m *Monitor) collectSync() syncEvidence {
 	ctx, cancel := context.WithCancel(m.ctx)
 	defer cancel()
@@ -97,9 +98,10 @@ func (m *Monitor) awaitSync() syncEvidence {
 	}
 }
 
-// probeSync sends an A query for the Service's SyncCheck name in the background, and passes the rcode of
-// any response to rcodes. The usual probe would not do: an unsynced CoreDNS has the zone's SOA record.
-// probeSync returns false if the Service has no healthy path or no name, or if ctx is done.
+// probeSync sends an A query for the Service's SyncCheck name in the background, and passes the
+// rcode of any response to rcodes. The usual probe would not do: an unsynced CoreDNS has the zone's
+// SOA record. probeSync returns false if the Service has no healthy path or no name, or if ctx is
+// done.
 func (m *Monitor) probeSync(ctx context.Context, rcodes chan<- uint16) (sent bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

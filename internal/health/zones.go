@@ -17,9 +17,9 @@ const (
 	zoneRetry    = 30 * time.Second
 )
 
-// UnknownZone is the cluster domain, or a zone that a route's own servers know, for whose SOA record
-// the DNS Service returns NXDOMAIN or REFUSED. SERVFAIL does not count: CoreDNS returns it while it
-// starts.
+// UnknownZone is the cluster domain, or a zone that a route's own servers know, for whose SOA
+// record the DNS Service returns NXDOMAIN or REFUSED. SERVFAIL does not count: CoreDNS returns it
+// while it starts.
 type UnknownZone struct {
 	Zone  string
 	Rcode uint16
@@ -59,7 +59,8 @@ func (m *Monitor) setZones(ctx context.Context, unknown []UnknownZone) {
 	}
 }
 
-// expectedZone is a zone that the DNS Service must know, or lookups fail while dnsguard is bypassed.
+// expectedZone is a zone that the DNS Service must know, or lookups fail while dnsguard is
+// bypassed.
 type expectedZone struct {
 	name    string
 	servers []netip.AddrPort // of its route; nil for the cluster domain
@@ -104,7 +105,8 @@ func (m *Monitor) unknownZones(ctx context.Context, c upstream.Config) (unknown 
 	return unknown, complete
 }
 
-// querySOA asks one of the servers for the SOA record of zone. Without a response, the rcode is SERVFAIL.
+// querySOA asks one of the servers for the SOA record of zone. Without a response, the rcode is
+// SERVFAIL.
 func (m *Monitor) querySOA(ctx context.Context, zone string, servers []netip.AddrPort) (rcode uint16, responded bool) {
 	p := m.usablePath(servers)
 	name, err := dnswire.ParseName(zone)

@@ -7,9 +7,9 @@
 //	datapath ── packet ──► access ── lease ──► resolver ──► reply
 //	                           └──── no lease ────────────► reinject
 //
-// intercept.go reconciles, policy.go chooses the [State] in a pure function, and load.go loads the eBPF programs.
-// handler.go connects the datapath to packages access and resolver. To reinject a query is to send it
-// on to kube-dns, as if dnsguard had not seen it.
+// intercept.go reconciles, policy.go chooses the [State] in a pure function, and load.go loads the
+// eBPF programs. handler.go connects the datapath to packages access and resolver. To reinject a
+// query is to send it on to kube-dns, as if dnsguard had not seen it.
 //
 // Host-network clients and pods' TCP connections reach the resolver through package listener.
 //
@@ -21,15 +21,15 @@
 //	   │                               │      ◄─ it rises ──    │
 //	   └── a hang ─► suspended ◄───────┴─ invalidation or hang ─┘
 //
-// Each mode returns to serving once the delay is low and the pause has lasted 5 s, or 20 s after a recent
-// one. While kube-dns is down or unsynced, only a hung resolver causes a pause.
+// Each mode returns to serving once the delay is low and the pause has lasted 5 s, or 20 s after a
+// recent one. While kube-dns is down or unsynced, only a hung resolver causes a pause.
 //
 // # Invariants
 //
 //   - Every intercepted query is answered or reinjected. One that takes longer than
 //     [resolver.ReinjectAfter] can be both.
-//   - A malformed or unsupported UDP query from the datapath is reinjected at once. A message that is
-//     shorter than a header, or is a response, is dropped, as by CoreDNS.
+//   - A malformed or unsupported UDP query from the datapath is reinjected at once. A message that
+//     is shorter than a header, or is a response, is dropped, as by CoreDNS.
 //   - Nothing is forwarded for a client without a lease. Only in an outage is it answered at all.
 //   - Interfaces, ports and rules are touched only while the node lock is held.
 //   - No exported method except Run and CheckAccess waits for the kernel or the network.

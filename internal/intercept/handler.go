@@ -109,7 +109,8 @@ func (h *handler) resolve(p *datapath.Packet, cacheOnly bool, held time.Duration
 	h.finish(p, h.resolver.Resolve(&req, buf[:0]))
 }
 
-// finish carries out the resolver's result, and reports whether it sent the client's first response.
+// finish carries out the resolver's result, and reports whether it sent the client's first
+// response.
 func (h *handler) finish(p *datapath.Packet, res resolver.Result) (first bool) {
 	switch res.Action {
 	case resolver.Reply:

@@ -55,10 +55,11 @@ type Config struct {
 	HeartbeatTimeout time.Duration
 	// Limits bound the listener's connections.
 	Limits server.Limits
-	// DropCapabilities is called once, when the datapath has been loaded or turns out not to be needed.
+	// DropCapabilities is called once, when the datapath has been loaded or turns out not to be
+	// needed.
 	DropCapabilities func(keep capability.Set)
-	// OnOutageChange is called when the result of [Interceptor.KubeDNSFails] changes. It must not block,
-	// and may be nil.
+	// OnOutageChange is called when the result of [Interceptor.KubeDNSFails] changes. It must not
+	// block, and may be nil.
 	OnOutageChange func()
 	// Observer may be nil.
 	Observer Observer
@@ -149,16 +150,16 @@ func (i *Interceptor) Update(s Settings) {
 	i.wake()
 }
 
-// Delayed returns a channel that is signalled several times a second while queries or timers wait for the
-// daemon, long before it would pause. That is from an average delay of 5 ms.
+// Delayed returns a channel that is signalled several times a second while queries or timers wait
+// for the daemon, long before it would pause. That is from an average delay of 5 ms.
 func (i *Interceptor) Delayed() <-chan struct{} { return i.watchdog.delayed }
 
 func (i *Interceptor) wake() { wakeup.Signal(i.changed) }
 
 // Run reconciles until ctx ends. It then drains the intercepted queries, for which the resolver
 // must still be running, and removes everything except the persistent rules. It does the same, and
-// returns an error, if the datapath would have to be loaded after the capabilities were dropped; the
-// process must then be restarted. Other failures are reported as conditions and retried.
+// returns an error, if the datapath would have to be loaded after the capabilities were dropped;
+// the process must then be restarted. Other failures are reported as conditions and retried.
 func (i *Interceptor) Run(ctx context.Context) error {
 	// The watchdog outlives ctx, because draining needs the heartbeat.
 	watchdogCtx, stopWatchdog := context.WithCancel(context.WithoutCancel(ctx))
@@ -192,7 +193,8 @@ func (i *Interceptor) Run(ctx context.Context) error {
 	}
 }
 
-// reconcile brings the datapath, the listener and the rules in line with s and the health of kube-dns.
+// reconcile brings the datapath, the listener and the rules in line with s and the health of
+// kube-dns.
 func (i *Interceptor) reconcile(s *Settings) Status {
 	status := Status{Servers: s.Servers(), Reason: s.Waiting}
 	if len(s.Rules.ClusterIPs) == 0 {
@@ -269,8 +271,8 @@ func (i *Interceptor) collectFacts(s *Settings, h *handler) facts {
 	}
 }
 
-// applyState passes a state on to all components but the listener. It fails only if the datapath is broken.
-// h may be nil.
+// applyState passes a state on to all components but the listener. It fails only if the datapath is
+// broken. h may be nil.
 func (i *Interceptor) applyState(state State, s *Settings, h *handler) error {
 	i.watchdog.hasDatapath.Store(h != nil)
 	if fails := state.kubeDNSFails(); i.watchdog.outage.Swap(fails) != fails && i.onOutage != nil {
@@ -285,8 +287,8 @@ func (i *Interceptor) applyState(state State, s *Settings, h *handler) error {
 	}
 
 	if s.NoEndpoints {
-		// Do not wait for a query to reveal the outage: a new pod's first lookup would fail. Beside an
-		// eBPF dataplane no query may ever reveal it, and no alert would fire.
+		// Do not wait for a query to reveal the outage: a new pod's first lookup would fail. Beside
+		// an eBPF dataplane no query may ever reveal it, and no alert would fire.
 		i.health.SuspectService()
 	}
 	if state == CutOff {
@@ -295,8 +297,8 @@ func (i *Interceptor) applyState(state State, s *Settings, h *handler) error {
 	return nil
 }
 
-// checkKubeDNS requests health checks while no queries are forwarded, since nothing else would then reveal
-// that kube-dns is down or unsynced.
+// checkKubeDNS requests health checks while no queries are forwarded, since nothing else would then
+// reveal that kube-dns is down or unsynced.
 func (i *Interceptor) checkKubeDNS() {
 	i.health.SuspectService()
 	i.health.SuspectUnsynced()
@@ -335,7 +337,8 @@ func (i *Interceptor) publish(s Status) {
 	if why != nil {
 		i.conditions.SetIf(true, kind, why.Error())
 	}
-	// The old finding is cleared after the new one is set, so that the daemon is not ready in between.
+	// The old finding is cleared after the new one is set, so that the daemon is not ready in
+	// between.
 	if kind != i.reported {
 		i.conditions.SetIf(false, i.reported, "")
 	}

@@ -30,8 +30,8 @@ func Lock() (io.Closer, error) {
 	return l, nil
 }
 
-// Cleanup removes everything that can outlive the daemon, except a fail-open table that the node still
-// needs. The caller must hold the [Lock].
+// Cleanup removes everything that can outlive the daemon, except a fail-open table that the node
+// still needs. The caller must hold the [Lock].
 func Cleanup() (keptFailOpen bool, err error) {
 	datapathErr := datapath.Cleanup()
 	keptFailOpen, err = listener.Cleanup()

@@ -8,14 +8,14 @@ import (
 	"github.com/dnsguard/dnsguard/internal/intercept/access"
 )
 
-// Observer is told what an [Interceptor] decides. Its methods must be safe for concurrent use and must not
-// block, since queries and the heartbeat wait for them.
+// Observer is told what an [Interceptor] decides. Its methods must be safe for concurrent use and
+// must not block, since queries and the heartbeat wait for them.
 type Observer interface {
 	access.Observer
 	// PauseChanged is called when a pause begins, ends or changes its mode.
 	PauseChanged(c PauseChange)
-	// ListenerStopFailed is called if the listener was not removed cleanly when the settings ceased to
-	// allow one. Its leftovers are removed later.
+	// ListenerStopFailed is called if the listener was not removed cleanly when the settings ceased
+	// to allow one. Its leftovers are removed later.
 	ListenerStopFailed(err error)
 }
 

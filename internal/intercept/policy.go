@@ -62,11 +62,12 @@ func decide(s *Settings, f facts) decision {
 
 // listenerClients returns whom the listener serves in a state.
 //
-// While kube-dns has never answered, a booting node may need the other upstreams to pull its images. Pods
-// are not served then: if only the node is cut off, a denied pod would get answers as in an outage.
+// While kube-dns has never answered, a booting node may need the other upstreams to pull its
+// images. Pods are not served then: if only the node is cut off, a denied pod would get answers as
+// in an outage.
 //
-// If only the node's UDP to kube-dns is lost, as with a faulty checksum offload, bypassing would send host
-// clients down that same path. Their queries are forwarded over TCP instead.
+// If only the node's UDP to kube-dns is lost, as with a faulty checksum offload, bypassing would
+// send host clients down that same path. Their queries are forwarded over TCP instead.
 func listenerClients(state State, s *Settings, f facts) listener.Clients {
 	waitsForKubeDNS := state == Waiting && s.Waiting == nil && f.allFamiliesOut
 	isOtherServer := func(a netip.Addr) bool { return !slices.Contains(s.Rules.ClusterIPs, a) }
@@ -82,8 +83,8 @@ func listenerClients(state State, s *Settings, f facts) listener.Clients {
 	}
 }
 
-// knownOutage reports whether a kube-dns that has never responded is down for everyone. Lost probes alone
-// do not show that: the node may be cut off, or the configuration wrong.
+// knownOutage reports whether a kube-dns that has never responded is down for everyone. Lost probes
+// alone do not show that: the node may be cut off, or the configuration wrong.
 func knownOutage(s *Settings, f facts) bool {
 	switch {
 	case s.Dataplane != nil: // beside it, only pods with an answered probe are served, and there are none

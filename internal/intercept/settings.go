@@ -20,13 +20,14 @@ type Settings struct {
 	// Observe loads the datapath only to count and time queries. It requires RulesOnly.
 	Observe bool
 
-	// Dataplane, if not nil, serves pods' UDP queries to the DNS Service beside a network plugin that
-	// forwards in eBPF. It requires RulesOnly.
+	// Dataplane, if not nil, serves pods' UDP queries to the DNS Service beside a network plugin
+	// that forwards in eBPF. It requires RulesOnly.
 	Dataplane *datapath.Dataplane
 	// IPv4Only leaves queries over IPv6 to the Dataplane. It has no effect without one.
 	IPv4Only bool
 
-	// ReinjectRefused reinjects queries that kube-dns refuses, since an acl may refuse only the node.
+	// ReinjectRefused reinjects queries that kube-dns refuses, since an acl may refuse only the
+	// node.
 	ReinjectRefused bool
 
 	// NoEndpoints says that a current watch shows no serving endpoint of the DNS Service.
@@ -41,16 +42,17 @@ type Settings struct {
 
 	// Access must change whenever Dataplane becomes nil or ceases to be, which ends all leases.
 	Access access.Settings
-	// ClusterDomain is in wire format; probes query its SOA record. Like CheckAccess, it takes effect
-	// when the datapath is loaded.
+	// ClusterDomain is in wire format; probes query its SOA record. Like CheckAccess, it takes
+	// effect when the datapath is loaded.
 	ClusterDomain []byte
 
 	// BandwidthLimited lists the pods with bandwidth annotations.
 	BandwidthLimited []netip.Addr
 }
 
-// Servers returns the addresses whose port 53 is intercepted, apart from the endpoints of a Dataplane.
-// Without netfilter the link-local addresses could not fail open, so they are not among them.
+// Servers returns the addresses whose port 53 is intercepted, apart from the endpoints of a
+// Dataplane. Without netfilter the link-local addresses could not fail open, so they are not among
+// them.
 func (s *Settings) Servers() []netip.Addr {
 	switch {
 	case s.Dataplane == nil:

@@ -49,7 +49,8 @@ func TestStandbyChecksOnUpdate(t *testing.T) {
 	})
 }
 
-// Beside an eBPF dataplane, the loss of the API server causes both the standby and the unsynced CoreDNS.
+// Beside an eBPF dataplane, the loss of the API server causes both the standby and the unsynced
+// CoreDNS.
 func TestStandbyDetectsUnsynced(t *testing.T) {
 	run(t, func(f *fake) {
 		f.update(func(s *Settings) { s.Standby = errors.New("the watch is failing") })

@@ -38,7 +38,8 @@ func (s State) String() string {
 // Active reports whether queries are intercepted.
 func (s State) Active() bool { return s == Serving || s == Outage || s == Unsynced }
 
-// kubeDNSFails reports whether a query that fails open is likely to fail, so that a late answer is better.
+// kubeDNSFails reports whether a query that fails open is likely to fail, so that a late answer is
+// better.
 func (s State) kubeDNSFails() bool { return s == Outage || s == Unsynced }
 
 // Status is a snapshot of an [Interceptor].
@@ -53,7 +54,8 @@ type Status struct {
 	Probes      uint64          // sent as pods
 }
 
-// mainReason chooses between Reason and DatapathErr. A warning must not hide a reason for not being ready.
+// mainReason chooses between Reason and DatapathErr. A warning must not hide a reason for not being
+// ready.
 func (s *Status) mainReason() error {
 	reasonIsWarning := s.State == Observing || s.State == Slow || s.State == Outage
 	if s.DatapathErr != nil && (s.Reason == nil || reasonIsWarning) {
@@ -116,8 +118,8 @@ func (i *Interceptor) Datapath() *datapath.Datapath { return i.node.loaded() }
 // ListenerStats returns the counters of the listener's sockets.
 func (i *Interceptor) ListenerStats() server.Stats { return i.node.listenerStats() }
 
-// SeesResponses reports whether the datapath sees all responses from kube-dns to a client's bypassed
-// queries.
+// SeesResponses reports whether the datapath sees all responses from kube-dns to a client's
+// bypassed queries.
 func (i *Interceptor) SeesResponses(key datapath.Key) bool {
 	h := i.handler.Load()
 	return h != nil && i.settings.Load().Dataplane == nil && h.access.Verdict(key) != access.Proxied
@@ -126,8 +128,8 @@ func (i *Interceptor) SeesResponses(key datapath.Key) bool {
 // KubeDNSFails reports whether the last reconciliation found kube-dns down or unsynced.
 func (i *Interceptor) KubeDNSFails() bool { return i.watchdog.outage.Load() }
 
-// CountsLosses reports whether the datapath notices when a pod's bypassed query to a ClusterIP gets no response.
-// Pods that have no veth are not considered.
+// CountsLosses reports whether the datapath notices when a pod's bypassed query to a ClusterIP gets
+// no response. Pods that have no veth are not considered.
 func (i *Interceptor) CountsLosses() bool {
 	h := i.handler.Load()
 	s := i.settings.Load()
@@ -149,7 +151,8 @@ func (i *Interceptor) CheckAccess(selected func(pod netip.Addr) bool) access.Ver
 	return h.access.Verify(selected)
 }
 
-// OutageAction is [access.Table.OutageAction]. ok is also false if the pod is not being intercepted.
+// OutageAction is [access.Table.OutageAction]. ok is also false if the pod is not being
+// intercepted.
 func (i *Interceptor) OutageAction(selected func(pod netip.Addr) bool) (act access.Action, ok bool) {
 	h := i.handler.Load()
 	if h == nil || !i.status.Load().State.Active() {

@@ -20,13 +20,14 @@ const (
 	// idleBeatsPerTimeout applies until a query arrives. At the full rate, the watchdog's wake-ups
 	// would be half of an idle daemon's CPU time.
 	idleBeatsPerTimeout = 2
-	// From an average delay of noticeableDelay, the watchdog keeps the full rate and signals delayed. Timers
-	// alone are late by less.
+	// From an average delay of noticeableDelay, the watchdog keeps the full rate and signals
+	// delayed. Timers alone are late by less.
 	noticeableDelay = 5 * time.Millisecond
 	// The daemon is slow once its delay averages half a beat, 50 ms. With this weight of the
 	// moving average, that takes one stall of 400 ms or six delays of 100 ms.
 	delayWeight = 8
-	// stallsPerTimeout caps a sample at 250 ms if the datapath is loaded, so that it takes two stalls.
+	// stallsPerTimeout caps a sample at 250 ms if the datapath is loaded, so that it takes two
+	// stalls.
 	stallsPerTimeout = 4
 
 	// A pause lasts minPause, or maxPause if the previous one ended less than pauseMemory ago. Each
@@ -137,7 +138,8 @@ func (w *watchdog) Signal() {
 // QueryArrived schedules a sample within one beat. The intakes call it before they handle a query.
 func (w *watchdog) QueryArrived() { wakeup.Signal(w.arrived) }
 
-// waitIdle waits until the next idle beat, or until a query arrives. It returns when the next sample is due.
+// waitIdle waits until the next idle beat, or until a query arrives. It returns when the next
+// sample is due.
 func (w *watchdog) waitIdle(ctx context.Context) (due time.Time, arrived bool) {
 	due = time.Now().Add(ctxtime.UntilTick(w.timeout / idleBeatsPerTimeout))
 	select {
@@ -174,8 +176,8 @@ func (w *watchdog) run(ctx context.Context) {
 			wakeup.Signal(w.delayed)
 		}
 
-		// One reading of the clock ends an interval and starts the next, so that a stall anywhere in this
-		// loop is counted.
+		// One reading of the clock ends an interval and starts the next, so that a stall anywhere
+		// in this loop is counted.
 		due = s.time.Add(w.beat())
 		idle = !arrived && !s.slow && s.queued == 0 && !delayed
 	}
@@ -222,8 +224,8 @@ func (w *watchdog) takeSample(due time.Time) sample {
 }
 
 func (w *watchdog) updateAverage(delay time.Duration) {
-	// The datapath bypasses misses by itself while its ring has a backlog, so a pause can wait for a
-	// second stall. The listener's socket would overflow meanwhile if it served the pods.
+	// The datapath bypasses misses by itself while its ring has a backlog, so a pause can wait for
+	// a second stall. The listener's socket would overflow meanwhile if it served the pods.
 	if w.hasDatapath.Load() && delay < w.timeout {
 		delay = min(delay, w.timeout/stallsPerTimeout)
 	}
@@ -245,7 +247,8 @@ func (w *watchdog) applySample(s sample) {
 	}
 }
 
-// pauseLength returns the minimum length of a new pause, given the time since the previous one ended.
+// pauseLength returns the minimum length of a new pause, given the time since the previous one
+// ended.
 func pauseLength(sincePrevious time.Duration) time.Duration {
 	if sincePrevious <= pauseMemory {
 		return maxPause
@@ -262,10 +265,12 @@ func nextMode(current mode, s sample, timeout time.Duration) mode {
 		// A late answer is better than none. But a hung resolver has no answers to give.
 		return modeServing
 	case s.invalidated, s.delay >= timeout, current == modeSuspended:
-		// Further changes may be waiting in the watches, and a slow daemon would apply them too late.
+		// Further changes may be waiting in the watches, and a slow daemon would apply them too
+		// late.
 		return modeSuspended
 	case s.late:
-		// The clients of open connections are waiting, and only the end of the heartbeat moves them to kube-dns.
+		// The clients of open connections are waiting, and only the end of the heartbeat moves them
+		// to kube-dns.
 		return modeExpiring
 	default:
 		return modePaused

@@ -13,8 +13,8 @@ import (
 
 // Client describes the pod behind a source address.
 type Client struct {
-	// Intercept and NamespaceIntercept are the values of [InterceptAnnotation] on the pod and on its
-	// namespace. They are empty for the node's own address.
+	// Intercept and NamespaceIntercept are the values of [InterceptAnnotation] on the pod and on
+	// its namespace. They are empty for the node's own address.
 	Intercept, NamespaceIntercept Switch
 
 	// Workload names the controller that owns the pod, without generated suffixes. It is empty for
@@ -114,7 +114,8 @@ func clients(pods []podSummary, namespaces []namespaceSummary) map[netip.Addr]Cl
 		inherited[ns.name] = ns.overrides
 	}
 
-	// An address can be reused before the API shows its previous pod as terminated. The newest pod wins.
+	// An address can be reused before the API shows its previous pod as terminated. The newest pod
+	// wins.
 	slices.SortStableFunc(pods, func(a, b podSummary) int { return a.started.Compare(b.started) })
 	found := make(map[netip.Addr]Client)
 	for _, p := range pods {

@@ -20,10 +20,10 @@ const (
 
 // dialer connects to the API server.
 //
-// On a node that has just booted, a SYN to the ClusterIP can precede kube-proxy's rules. It leaves a conntrack
-// entry without DNAT, which its retransmissions follow, so only a new source port gets through. The dialer
-// therefore starts again every redialInterval. It stops doing so after its first success, so that running
-// nodes send no additional SYNs to an overloaded server.
+// On a node that has just booted, a SYN to the ClusterIP can precede kube-proxy's rules. It leaves
+// a conntrack entry without DNAT, which its retransmissions follow, so only a new source port gets
+// through. The dialer therefore starts again every redialInterval. It stops doing so after its
+// first success, so that running nodes send no additional SYNs to an overloaded server.
 type dialer struct {
 	dial      func(ctx context.Context, network, address string) (net.Conn, error)
 	connected atomic.Bool

@@ -4,8 +4,8 @@
 //	API ─► reflectors ─► watches ─┬─► State ─► OnChange
 //	                              └─► OnServiceChange, OnServicesLost, Watcher.Service
 //
-// Start with watcher.go. A watch (watch.go) is the local copy of one selection of objects. It is synced
-// once it has been listed, and current while changes reach it as they happen.
+// Start with watcher.go. A watch (watch.go) is the local copy of one selection of objects. It is
+// synced once it has been listed, and current while changes reach it as they happen.
 //
 // There is one watch for the DNS Service, one for its EndpointSlices, one for this node's
 // Pods, and one for the Namespaces. After a change, [Watcher]
@@ -16,8 +16,9 @@
 //
 //   - A part of a State is nil until its watches have synced. It keeps its last value while the
 //     API server is unavailable; [Stats] reports its age.
-//   - A watch resumes or relists within 60 s of the API server's return. Nodes spread their relists of
-//     all Services and Namespaces over that time; no other request is delayed beyond its backoff.
+//   - A watch resumes or relists within 60 s of the API server's return. Nodes spread their relists
+//     of all Services and Namespaces over that time; no other request is delayed beyond its
+//     backoff.
 //   - Objects that tenants control are decoded one at a time, also in lists, and reduced to a
 //     summary of bounded size.
 //   - Services and endpoints are interpreted as kube-proxy does (pkg/proxy/serviceport.go and

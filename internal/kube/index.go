@@ -59,8 +59,8 @@ func (w *Watcher) Service(name Name) (s Service, current bool) {
 	return Service{Type: ServiceAbsent}, current
 }
 
-// ServicesAge returns for how long the results of [Watcher.Service] have not been current. It is 0 while they
-// are, and if the Services are not watched.
+// ServicesAge returns for how long the results of [Watcher.Service] have not been current. It is 0
+// while they are, and if the Services are not watched.
 func (w *Watcher) ServicesAge() time.Duration {
 	if w.allServices == nil {
 		return 0

@@ -74,7 +74,8 @@ func TestServiceIndex(t *testing.T) {
 	})
 }
 
-// After 410 Gone the reflector backs off before it relists. No request fails, but events are missed.
+// After 410 Gone the reflector backs off before it relists. No request fails, but events are
+// missed.
 func TestServiceIndexExpired(t *testing.T) {
 	c := onlyDNS
 	c.OnServiceChange = func(Name) {}
@@ -118,7 +119,8 @@ func TestServicesLost(t *testing.T) {
 		for range 3 {
 			setDown(false)
 			expect("routine reconnects", time.Hour, 0) // the reflector's watches last 5 to 10 minutes
-			// The current watch may just have begun. client-go backs off if one ends within 1 s and had no event.
+			// The current watch may just have begun. client-go backs off if one ends within 1 s and
+			// had no event.
 			r.put(dnsService())
 			expect("an event", 0, 0)
 			r.disconnect()

@@ -74,7 +74,8 @@ func (w *watch) decodeListField(list *internalversion.List, field uint64, value 
 	return nil
 }
 
-// readFields calls visit for each field of a protobuf message whose fields are all length-delimited.
+// readFields calls visit for each field of a protobuf message whose fields are all
+// length-delimited.
 func readFields(r *bufio.Reader, visit func(field uint64, value io.Reader) error) error {
 	const lengthDelimited = 2
 	for {

@@ -11,8 +11,9 @@ const (
 	// maxRecovery is the longest time from the API server's return to a watch's list request.
 	maxRecovery = time.Minute
 
-	// spreadPerObject scales the period over which nodes relist with the cost of the list. It reaches
-	// maxRecovery at 3,000 objects. Below 40 it is shorter than the first backoff, and has no effect.
+	// spreadPerObject scales the period over which nodes relist with the cost of the list. It
+	// reaches maxRecovery at 3,000 objects. Below 40 it is shorter than the first backoff, and has
+	// no effect.
 	spreadPerObject = 20 * time.Millisecond
 )
 
@@ -28,16 +29,17 @@ func backoff() *wait.Backoff {
 	}
 }
 
-// relistTime returns the earliest time for the watch's next list. A restart of the API server expires
-// the resource versions of all nodes at once, and each then lists every Service and Namespace.
+// relistTime returns the earliest time for the watch's next list. A restart of the API server
+// expires the resource versions of all nodes at once, and each then lists every Service and
+// Namespace.
 //
 // The time is in the past for a first list, and for a watch without a [watch.relistPhase].
 func (w *watch) relistTime() time.Time {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	// Count from the last failed request, so that the time spent in backoff is part of the delay. If
-	// there is no recent one, as when another replica of the server answers 410 Gone, count from the
-	// interruption.
+	// Count from the last failed request, so that the time spent in backoff is part of the delay.
+	// If there is no recent one, as when another replica of the server answers 410 Gone, count from
+	// the interruption.
 	from := w.lastFailure
 	if w.lastCurrent.Sub(from) > maxRecovery {
 		from = w.lastCurrent

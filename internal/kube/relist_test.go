@@ -16,8 +16,8 @@ type fleet struct {
 	watchers []*Watcher
 }
 
-// withFleet runs test once the nodes have been watching for a while. Their watches on all Services and
-// Namespaces appear to hold that many objects, which the server would take too long to send.
+// withFleet runs test once the nodes have been watching for a while. Their watches on all Services
+// and Namespaces appear to hold that many objects, which the server would take too long to send.
 func withFleet(t *testing.T, nodes, objects int, prepare func(*apiServer), test func(*testing.T, *fleet)) {
 	synctest.Test(t, func(t *testing.T) {
 		f := &fleet{apiServer: startAPI(t)}

@@ -11,9 +11,11 @@ import (
 )
 
 const (
-	// InterceptAnnotation is the off switch for a pod, a namespace or, on the DNS Service, all clients.
+	// InterceptAnnotation is the off switch for a pod, a namespace or, on the DNS Service, all
+	// clients.
 	InterceptAnnotation = "dnsguard.io/intercept"
-	// SkipSafetyChecksAnnotation on the DNS Service, if it is on, confirms that clients may share a cache.
+	// SkipSafetyChecksAnnotation on the DNS Service, if it is on, confirms that clients may share a
+	// cache.
 	SkipSafetyChecksAnnotation = "dnsguard.io/skip-safety-checks"
 	// expandAnnotation overrides search.expand for a pod or namespace.
 	expandAnnotation = "dnsguard.io/expand"
@@ -25,8 +27,8 @@ const (
 // State is an immutable snapshot of the cluster. A nil field is not yet synced, or not
 // watched.
 type State struct {
-	// Listed is set once DNS, its endpoints and, if they are watched, Clients and Namespaces are known.
-	// Until then, the state may lack a reason not to intercept a client.
+	// Listed is set once DNS, its endpoints and, if they are watched, Clients and Namespaces are
+	// known. Until then, the state may lack a reason not to intercept a client.
 	Listed bool
 
 	// Guard is the conntrack guard's view of the DNS Service.

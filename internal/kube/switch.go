@@ -24,7 +24,8 @@ func (s Switch) On() bool {
 	return false
 }
 
-// Off reports whether a value is set that is not [Switch.On], so that a typo does not defeat an off switch.
+// Off reports whether a value is set that is not [Switch.On], so that a typo does not defeat an off
+// switch.
 func (s Switch) Off() bool { return s != "" && !s.On() }
 
 // Unrecognized reports whether the switch is off, but not by false, off, no or 0, in any case.

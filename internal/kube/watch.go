@@ -33,8 +33,8 @@ type watch struct {
 	onLost    func()                   // if set, is called when an interruption reaches maxInterruption
 	changed   chan<- struct{}          // wakes the Watcher
 
-	// relistPhase, in [0, 1), is this node's place in the period over which nodes relist. It is 0 for
-	// the small watches, which the conntrack guard and the off switch depend on.
+	// relistPhase, in [0, 1), is this node's place in the period over which nodes relist. It is 0
+	// for the small watches, which the conntrack guard and the off switch depend on.
 	relistPhase float64
 
 	mu          sync.Mutex
@@ -49,7 +49,8 @@ type watch struct {
 // current reports whether changes reach the watch as they happen. The caller holds w.mu.
 //
 // Silence is no sign of failure: bookmarks are optional, and the API server sends none without its
-// watch cache. client-go closes a dead connection within 45 s, by HTTP/2 pings, which ends the stream.
+// watch cache. client-go closes a dead connection within 45 s, by HTTP/2 pings, which ends the
+// stream.
 func (w *watch) current() bool { return w.objects != nil && w.err == nil && !w.interrupted }
 
 // setState applies a change that may affect current. The caller holds w.mu.

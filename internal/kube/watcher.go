@@ -35,12 +35,14 @@ type Config struct {
 	// It runs on the watch's goroutine and must not block.
 	OnServiceChange func(Name)
 
-	// OnServicesLost, if set, is called when that watch has not been current for 1 s, so that changes
-	// may be going unreported. It is called once for each such interruption, on its own goroutine.
+	// OnServicesLost, if set, is called when that watch has not been current for 1 s, so that
+	// changes may be going unreported. It is called once for each such interruption, on its own
+	// goroutine.
 	OnServicesLost func()
 }
 
-// Watcher turns the API server's objects into states. Stats and Service are safe for concurrent use.
+// Watcher turns the API server's objects into states. Stats and Service are safe for concurrent
+// use.
 type Watcher struct {
 	cfg         Config
 	service     *watch        // the DNS Service

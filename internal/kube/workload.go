@@ -11,7 +11,8 @@ import (
 )
 
 // generatedSuffix matches what controllers append to a name for each run: numbers (a CronJob's
-// schedule time), hexadecimal hashes, and the output of apimachinery's rand.String, which has no vowels.
+// schedule time), hexadecimal hashes, and the output of apimachinery's rand.String, which has no
+// vowels.
 var generatedSuffix = regexp.MustCompile(`(-([0-9]+|[0-9a-f]{8,}|[bcdfghjklmnpqrstvwxz2456789]{5,10}))+$`)
 
 // workload returns a name for the pod that is the same for all replicas, rollouts and runs. It is

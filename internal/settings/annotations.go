@@ -14,8 +14,8 @@ import (
 // maxListedAnnotations limits the length of [Settings.AnnotationWarning].
 const maxListedAnnotations = 3
 
-// AnnotationWarning describes the annotations that apply to this node and have unrecognized values, or
-// returns "".
+// AnnotationWarning describes the annotations that apply to this node and have unrecognized values,
+// or returns "".
 func (s *Settings) AnnotationWarning() string {
 	if s.Config.Intercept.Mode == config.InterceptNone {
 		return ""
@@ -50,7 +50,8 @@ func (s *Settings) AnnotationWarning() string {
 		strings.Join(found, ", "))
 }
 
-// SkippedChecksWarning describes the failed safety checks that an annotation overrides, or returns "".
+// SkippedChecksWarning describes the failed safety checks that an annotation overrides, or returns
+// "".
 func (s *Settings) SkippedChecksWarning() string {
 	if s.Config.Intercept.Mode == config.InterceptNone || s.Intercept.Off != nil || !s.Cluster.SkipsSafetyChecks() {
 		return ""

@@ -18,8 +18,8 @@ import (
 	"github.com/dnsguard/dnsguard/internal/kube"
 )
 
-// corefileDir is where the manifest mounts the ConfigMap with the Corefile. Those with its imports are in
-// subdirectories, so that their keys cannot replace the Corefile.
+// corefileDir is where the manifest mounts the ConfigMap with the Corefile. Those with its imports
+// are in subdirectories, so that their keys cannot replace the Corefile.
 const corefileDir = "/etc/coredns"
 
 // corefileState is the result of the Corefile check.
@@ -109,7 +109,8 @@ func (f corefiles) analyze(cfg *config.Config) coreDNS {
 	return result
 }
 
-// withoutCorefile describes mounted files that lack the Corefile. It may be among the imports by mistake.
+// withoutCorefile describes mounted files that lack the Corefile. It may be among the imports by
+// mistake.
 func withoutCorefile(files corefile.Files) coreDNS {
 	for _, name := range slices.Sorted(maps.Keys(files)) {
 		if path.Base(name) == "Corefile" && strings.Contains(files[name], "kubernetes") {
@@ -139,12 +140,12 @@ func unreadableCoreDNS(err error) coreDNS {
 	}
 }
 
-// following returns the reading c, completed with what has to be kept from the previous one. It sets
-// lastGood if c is broken and the last reading that was not broken was cacheable.
+// following returns the reading c, completed with what has to be kept from the previous one. It
+// sets lastGood if c is broken and the last reading that was not broken was cacheable.
 //
 // A Corefile that has vanished still applies. Deleting its ConfigMap causes an outage once CoreDNS
-// restarts, and direct forwarding and the answers from the watch depend on it. After a syntax error, the
-// previous Corefile also still applies, as it does in a running CoreDNS.
+// restarts, and direct forwarding and the answers from the watch depend on it. After a syntax
+// error, the previous Corefile also still applies, as it does in a running CoreDNS.
 func (c coreDNS) following(previous coreDNS) coreDNS {
 	if c.state == corefileMissing && previous.state != corefileMissing {
 		previous.vanished = true
@@ -169,8 +170,9 @@ func (c coreDNS) following(previous coreDNS) coreDNS {
 // parsed reports whether c describes the contents of a Corefile.
 func (c coreDNS) parsed() bool { return c.zones != nil }
 
-// standingBy reports whether only a broken Corefile keeps dnsguard from intercepting. What was cached
-// under the last good one is then served in an outage, which the broken one is likely to cause.
+// standingBy reports whether only a broken Corefile keeps dnsguard from intercepting. What was
+// cached under the last good one is then served in an outage, which the broken one is likely to
+// cause.
 func standingBy(cfg *config.Config, cluster *kube.State, h Host) bool {
 	if h.coreDNS.lastGood == nil || cfg.Intercept.Mode == config.InterceptNone {
 		return false
@@ -209,7 +211,8 @@ func (c coreDNS) freshnessRules(cfg *config.Config) freshness.Rules {
 	}
 	for _, u := range cfg.Upstreams {
 		for _, zone := range u.Zones {
-			// The root's servers never get the cluster's zones, which the Corefile makes service-only.
+			// The root's servers never get the cluster's zones, which the Corefile makes
+			// service-only.
 			_ = r.Rerouted.Add(zone, zone != "." && !u.Servers[0].Service) // validated by package config
 		}
 	}
@@ -233,8 +236,8 @@ func (c coreDNS) clusterZones(clusterDomain string) freshness.Zones {
 	return zones
 }
 
-// CorefileWarnings describes what keeps the Corefile from confirming the configuration: it is missing,
-// or serves another cluster domain. Each is "" if it does not apply.
+// CorefileWarnings describes what keeps the Corefile from confirming the configuration: it is
+// missing, or serves another cluster domain. Each is "" if it does not apply.
 func (s *Settings) CorefileWarnings() (missing, otherDomain string) {
 	cfg := s.Config
 	c := s.Host.coreDNS
@@ -260,7 +263,8 @@ func (s *Settings) CorefileWarnings() (missing, otherDomain string) {
 	return missing, otherDomain
 }
 
-// SyntaxWarning describes the syntax error because of which an earlier Corefile applies, or returns "".
+// SyntaxWarning describes the syntax error because of which an earlier Corefile applies, or returns
+// "".
 func (s *Settings) SyntaxWarning() string {
 	c := s.Host.coreDNS
 	if c.syntaxError == "" || !c.parsed() || c.vanished {
@@ -270,7 +274,8 @@ func (s *Settings) SyntaxWarning() string {
 		"fix the error now, because CoreDNS cannot start with it"
 }
 
-// servesClusterDomain reports whether the kubernetes plugin serves the Services under clusterDomain.
+// servesClusterDomain reports whether the kubernetes plugin serves the Services under
+// clusterDomain.
 func (s *Settings) servesClusterDomain() bool {
 	domain, _ := dnswire.ParseName(s.Config.ClusterDomain) // validated by package config
 	services, _ := dnswire.ParseName("svc." + s.Config.ClusterDomain)

@@ -25,8 +25,8 @@ const (
 	NoDataplane Dataplane = ""
 	Cilium      Dataplane = "Cilium"
 	CalicoEBPF  Dataplane = "Calico's eBPF dataplane"
-	// OtherEBPF translates the ClusterIP at the socket and has no interface that we know. Calico has
-	// none if bpfHostNetworkedNATWithoutCTLB is Disabled.
+	// OtherEBPF translates the ClusterIP at the socket and has no interface that we know. Calico
+	// has none if bpfHostNetworkedNATWithoutCTLB is Disabled.
 	OtherEBPF Dataplane = "an eBPF dataplane"
 )
 
@@ -49,8 +49,8 @@ func readDataplane(before Dataplane, clusterIP string) Dataplane {
 }
 
 // translatesSockets reports whether a UDP socket that connects to the ClusterIP gets another peer,
-// or returns lastKnown if it cannot connect, as happens without endpoints. Nothing is sent. It misses
-// a plugin that also translates getpeername(2), as Cilium does.
+// or returns lastKnown if it cannot connect, as happens without endpoints. Nothing is sent. It
+// misses a plugin that also translates getpeername(2), as Cilium does.
 func translatesSockets(clusterIP string, lastKnown bool) bool {
 	addr, err := netip.ParseAddr(clusterIP)
 	if err != nil {
@@ -86,8 +86,8 @@ func (d Dataplane) misconfigured(cfg *config.Config) string {
 	return ""
 }
 
-// ipv4Only reports whether queries over IPv6 bypass the cache under a dataplane. They need an opt-in,
-// because only IPv4 has been tried beside a real one.
+// ipv4Only reports whether queries over IPv6 bypass the cache under a dataplane. They need an
+// opt-in, because only IPv4 has been tried beside a real one.
 func ipv4Only(cfg *config.Config) bool { return cfg.Intercept.EBPFDataplane != config.True }
 
 // unsupported returns why nothing can be cached under d, or "". dns may be nil.
@@ -127,8 +127,8 @@ func (d Dataplane) adapt(
 		return
 	}
 
-	// This is set even while interception is off. Turning that on again must not need a restart, and
-	// the datapath can be loaded only at startup.
+	// This is set even while interception is off. Turning that on again must not need a restart,
+	// and the datapath can be loaded only at startup.
 	s.Dataplane = &datapath.Dataplane{Local: local}
 	s.Access.BypassUnknown = true // the replies to a pod's probes may never be seen
 	s.FailOpenOptional = true
@@ -146,7 +146,8 @@ func (d Dataplane) adapt(
 			s.Dataplane.Serving = append(s.Dataplane.Serving, e.Addr.Addr())
 		}
 	}
-	// The address of a removed endpoint may go to another pod, whose replies would then grant leases.
+	// The address of a removed endpoint may go to another pod, whose replies would then grant
+	// leases.
 	if !dns.EndpointsCurrent && len(dns.ClusterIPs) > 0 && listed && s.Standby == nil {
 		s.Standby = errEndpointsOutdated
 	}

@@ -31,8 +31,8 @@ func interceptSettings(s *Settings) intercept.Settings {
 		Settings: listener.Settings{
 			Rules: iptables.Config{
 				ClusterIPs: s.Service,
-				// Until the Service is listed, its address comes from the environment, which has only one
-				// family. The rules of a previous daemon may have both.
+				// Until the Service is listed, its address comes from the environment, which has
+				// only one family. The rules of a previous daemon may have both.
 				Provisional: len(dns.ClusterIPs) == 0,
 				Addresses:   linkLocalAddrs(cfg, dns.ClusterIPs),
 				Zone:        cfg.Intercept.Zone,
@@ -122,9 +122,10 @@ func linkLocalAddrs(cfg *config.Config, clusterIPs []netip.Addr) (addrs []netip.
 	return addrs
 }
 
-// localDNSPods returns all addresses of the DNS Service's pods on this node, ready or not, and whether
-// one of them uses the host network. They must not be intercepted: a query that CoreDNS forwards
-// to an intercepted address would wait for the identical query that dnsguard has sent to CoreDNS.
+// localDNSPods returns all addresses of the DNS Service's pods on this node, ready or not, and
+// whether one of them uses the host network. They must not be intercepted: a query that CoreDNS
+// forwards to an intercepted address would wait for the identical query that dnsguard has sent to
+// CoreDNS.
 func localDNSPods(s *Settings, endpoints []kube.Endpoint) (addrs []netip.Addr, onHost bool) {
 	pods := map[string]bool{}
 	for _, e := range endpoints {

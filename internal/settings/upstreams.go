@@ -14,7 +14,8 @@ import (
 	"github.com/dnsguard/dnsguard/resolver/upstream"
 )
 
-// setUpstreams sets Upstream, ServiceOnly and NotDirect. lastGood is the Corefile that the cached answers follow.
+// setUpstreams sets Upstream, ServiceOnly and NotDirect. lastGood is the Corefile that the cached
+// answers follow.
 func (s *Settings) setUpstreams(lastGood coreDNS) error {
 	cfg := s.Config
 	s.Upstream = upstream.Config{
@@ -39,8 +40,8 @@ func (s *Settings) setUpstreams(lastGood coreDNS) error {
 	return nil
 }
 
-// addRoutes adds the routes for an entry of upstreams. The root zone gets one of its own. Routes to the DNS
-// Service have no servers until its addresses are known.
+// addRoutes adds the routes for an entry of upstreams. The root zone gets one of its own. Routes to
+// the DNS Service have no servers until its addresses are known.
 func (s *Settings) addRoutes(entry config.Upstream) error {
 	servers, err := s.serverAddrs(entry)
 	if err != nil {
@@ -77,8 +78,8 @@ func (s *Settings) addRoutes(entry config.Upstream) error {
 	return nil
 }
 
-// directRoot returns the route for a root zone that entry sends past CoreDNS. The route uses the DNS
-// Service if direct answers could differ from CoreDNS's.
+// directRoot returns the route for a root zone that entry sends past CoreDNS. The route uses the
+// DNS Service if direct answers could differ from CoreDNS's.
 func (s *Settings) directRoot(root upstream.Route, entry config.Upstream) upstream.Route {
 	switch {
 	case len(root.Servers) == 0:
@@ -96,8 +97,8 @@ func (s *Settings) directRoot(root upstream.Route, entry config.Upstream) upstre
 	return root
 }
 
-// checkDirect returns why CoreDNS may answer any external name differently from servers, with the remedy. It
-// returns nil if the two agree on all names that are not service-only.
+// checkDirect returns why CoreDNS may answer any external name differently from servers, with the
+// remedy. It returns nil if the two agree on all names that are not service-only.
 func (s *Settings) checkDirect(servers []netip.AddrPort) error {
 	c := s.Host.coreDNS
 	switch {
@@ -130,8 +131,8 @@ func (s *Settings) checkDirect(servers []netip.AddrPort) error {
 	return nil
 }
 
-// coreDNSServers returns the plain DNS servers to which CoreDNS may send an external name first. Its pods
-// are assumed to have the same resolv.conf as ours.
+// coreDNSServers returns the plain DNS servers to which CoreDNS may send an external name first.
+// Its pods are assumed to have the same resolv.conf as ours.
 func (h *Host) coreDNSServers() (servers []netip.AddrPort) {
 	for _, target := range h.coreDNS.targets {
 		target = strings.TrimPrefix(target, "dns://")
@@ -150,7 +151,8 @@ func (h *Host) coreDNSServers() (servers []netip.AddrPort) {
 	return servers
 }
 
-// serverAddrs returns the addresses that an entry's servers stand for: either the DNS Service's, or others.
+// serverAddrs returns the addresses that an entry's servers stand for: either the DNS Service's, or
+// others.
 func (s *Settings) serverAddrs(entry config.Upstream) (addrs []netip.AddrPort, err error) {
 	for _, server := range entry.Servers {
 		switch {
@@ -177,7 +179,8 @@ func (s *Settings) isService(addr netip.AddrPort) bool {
 	return slices.Contains(s.Upstream.Service.Addrs, addr)
 }
 
-// noNameservers returns the error for an entry whose servers are all files without a usable nameserver.
+// noNameservers returns the error for an entry whose servers are all files without a usable
+// nameserver.
 func noNameservers(entry config.Upstream) error {
 	return fmt.Errorf("no nameservers in %s other than dnsguard itself and the DNS Service; "+
 		"list the resolver's address", entry.Servers[0].File)

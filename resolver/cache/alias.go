@@ -13,13 +13,13 @@ import (
 const maxPointer = 1<<14 - 1
 
 // appendAliased is like appendRecords, but first appends the CNAME record of ReplyOptions.Alias if
-// that fits; aliases is then 1. It adjusts the compression pointers in place: unpacking and packing a
-// large answer would take milliseconds, however little of it is sent.
+// that fits; aliases is then 1. It adjusts the compression pointers in place: unpacking and packing
+// a large answer would take milliseconds, however little of it is sent.
 func (e Entry) appendAliased(
 	dst []byte, q *dnswire.Query, o *ReplyOptions, limit int,
 ) (_ []byte, aliases uint16, n int, tc bool) {
-	// The entry's name moves from the question into the CNAME's RDATA, so the records move by the new
-	// qname and the rest of the CNAME record.
+	// The entry's name moves from the question into the CNAME's RDATA, so the records move by the
+	// new qname and the rest of the CNAME record.
 	const cnameHeader = pointerLen + typeClassLen + ttlLen + rdlengthLen
 	from := e.firstRecord()
 	shift := q.NameLen + cnameHeader
@@ -54,8 +54,8 @@ func (e Entry) appendAliased(
 	return dst, 1, n, tc
 }
 
-// relocateRecord applies relocate to the owner name and the RDATA of the i-th record, which begins at
-// msg[start], and returns its end.
+// relocateRecord applies relocate to the owner name and the RDATA of the i-th record, which begins
+// at msg[start], and returns its end.
 func (e Entry) relocateRecord(msg []byte, i, start, from, shift int) (end int, ok bool) {
 	ttlOff := e.ttlOff(i)
 	end = e.recordEnd(i)

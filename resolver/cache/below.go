@@ -9,10 +9,10 @@ import (
 	"github.com/dnsguard/dnsguard/internal/dnswire"
 )
 
-// Below derives the entry for key from e, which is NXDOMAIN for an ancestor of key's name and has no
-// answer records (RFC 8020). It has e's records and flags, and expires with e or as limits require. It
-// [Entry.Matches] the ancestor too, so that it is invalidated with it. rcode is NXDOMAIN, or NOERROR for
-// a NODATA response.
+// Below derives the entry for key from e, which is NXDOMAIN for an ancestor of key's name and has
+// no answer records (RFC 8020). It has e's records and flags, and expires with e or as limits
+// require. It [Entry.Matches] the ancestor too, so that it is invalidated with it. rcode is
+// NXDOMAIN, or NOERROR for a NODATA response.
 //
 // Below returns the zero Entry if the records cannot be encoded for the longer name.
 func (e Entry) Below(key []byte, rcode uint16, limits TTLPolicy) Entry {
@@ -20,8 +20,9 @@ func (e Entry) Below(key []byte, rcode uint16, limits TTLPolicy) Entry {
 	return e
 }
 
-// PutBelow is like [Entry.Below], and also stores the result while ancestor is in the cache,
-// if only as a stale answer. It reports whether Lookup will find the result fresh. client is as for Put.
+// PutBelow is like [Entry.Below], and also stores the result while ancestor is in the cache, if
+// only as a stale answer. It reports whether Lookup will find the result fresh. client is as for
+// Put.
 func (c *Cache) PutBelow(
 	client netip.Addr, key []byte, ancestor Entry, rcode uint16, limits TTLPolicy, now time.Duration,
 ) (Entry, bool) {
@@ -35,8 +36,8 @@ func (c *Cache) PutBelow(
 	return e, c.putLocked(client, key, newItem(e, size), now)
 }
 
-// below also returns the entry's size on the heap. The ancestor is a suffix of the new qname, so every
-// compression pointer moves by the same distance.
+// below also returns the entry's size on the heap. The ancestor is a suffix of the new qname, so
+// every compression pointer moves by the same distance.
 func (e Entry) below(key []byte, rcode uint16, limits TTLPolicy) (_ Entry, size int) {
 	ancestor := e.name()
 	from := e.firstRecord()

@@ -15,7 +15,8 @@ const (
 	belowName = "\x03api\x07example" + cutName
 )
 
-// putCut stores NXDOMAIN for cutName at time 0. Its names are compressed against the question and each other.
+// putCut stores NXDOMAIN for cutName at time 0. Its names are compressed against the question and
+// each other.
 func putCut(t *testing.T, c *Cache) (Entry, *dns.Msg) {
 	t.Helper()
 	query := new(dns.Msg).SetQuestion(dnswire.NameString([]byte(cutName)), dns.TypeA)

@@ -40,8 +40,8 @@ func (c *Cache) Now() time.Duration { return time.Since(c.created) }
 // A usable response always supersedes the key's previous answer and failure, even if its TTL is 0
 // or it is too large to store. An unusable one changes nothing and gives the zero Entry.
 //
-// client has caused the query, and is charged if the answer moves to the reserve. The zero address keeps
-// the owner of the previous answer.
+// client has caused the query, and is charged if the answer moves to the reserve. The zero address
+// keeps the owner of the previous answer.
 func (c *Cache) Put(client netip.Addr, key []byte, msg *dns.Msg, now time.Duration, p Policy) (e Entry, cached bool) {
 	e, size := pack(key, msg, now, p)
 	if e.Kind() == Miss {
@@ -52,7 +52,8 @@ func (c *Cache) Put(client netip.Addr, key []byte, msg *dns.Msg, now time.Durati
 	return e, c.putLocked(client, key, newItem(e, size), now)
 }
 
-// putLocked replaces the key's answer and failure, and reports whether the item is stored and fresh.
+// putLocked replaces the key's answer and failure, and reports whether the item is stored and
+// fresh.
 func (c *Cache) putLocked(client netip.Addr, key []byte, it *item, now time.Duration) bool {
 	if failure := c.segments.failure(key); failure != nil {
 		c.segments.remove(failure)
@@ -181,7 +182,8 @@ func (c *Cache) lookup(key []byte, now time.Duration) (*item, Kind) {
 	}
 }
 
-// answer returns the key's fresh or stale answer, or nil. It removes one that is too old even for an outage.
+// answer returns the key's fresh or stale answer, or nil. It removes one that is too old even for
+// an outage.
 func (c *Cache) answer(key []byte, now time.Duration) *item {
 	it := c.segments.answer(key)
 	if it == nil || now < it.entry().expires() {

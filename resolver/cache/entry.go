@@ -260,8 +260,8 @@ func (e Entry) TTL(now time.Duration) time.Duration {
 	return e.expires() - now
 }
 
-// ClientTTL returns for how long a client may keep a reply. It differs from [Entry.TTL] only for a fresh
-// entry whose lifetime was set by [Policy.Lifetime].
+// ClientTTL returns for how long a client may keep a reply. It differs from [Entry.TTL] only for a
+// fresh entry whose lifetime was set by [Policy.Lifetime].
 func (e Entry) ClientTTL(now time.Duration) time.Duration {
 	left := e.TTL(now)
 	if left <= 0 || e.flags()&flagFixedTTLs == 0 || e.records() == 0 {

@@ -107,8 +107,8 @@ func (c *Cache) PutFailure(key []byte, f Failure, now time.Duration) {
 	c.segments.add(it)
 }
 
-// RefreshFailed reports whether the key has failed for all of scope since its last answer was stored,
-// even if that failure is no longer active.
+// RefreshFailed reports whether the key has failed for all of scope since its last answer was
+// stored, even if that failure is no longer active.
 func (c *Cache) RefreshFailed(key []byte, scope Scope) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -116,8 +116,8 @@ func (c *Cache) RefreshFailed(key []byte, scope Scope) bool {
 	return it != nil && it.failed.Contains(scope)
 }
 
-// Failure returns the key's active failure if it applies to all of scope, whether or not the key also
-// has an answer.
+// Failure returns the key's active failure if it applies to all of scope, whether or not the key
+// also has an answer.
 func (c *Cache) Failure(key []byte, scope Scope, now time.Duration) (Failure, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -134,8 +134,8 @@ func (c *Cache) Failure(key []byte, scope Scope, now time.Duration) (Failure, bo
 	}, true
 }
 
-// LastError returns the rcode of the key's last response, if that was an error whose [Failure.Stale] has
-// not passed. Later failures without a response do not replace it.
+// LastError returns the rcode of the key's last response, if that was an error whose
+// [Failure.Stale] has not passed. Later failures without a response do not replace it.
 func (c *Cache) LastError(key []byte, now time.Duration) (rcode uint16, ok bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -2,13 +2,13 @@ package cache
 
 import "github.com/miekg/dns"
 
-// fit truncates a reply to limit bytes. It returns how many records remain, where they end, and whether
-// TC must be set.
+// fit truncates a reply to limit bytes. It returns how many records remain, where they end, and
+// whether TC must be set.
 //
-// Optional sections are dropped whole and without TC, the additional one first. If the required records
-// are too long, they are sent in part, with TC (RFC 2181 section 9), as BIND and CoreDNS do: clients
-// without TCP (musl before 1.2.4, busybox) use what they get. A client with DO gets no partial section,
-// because a partial RRset fails validation.
+// Optional sections are dropped whole and without TC, the additional one first. If the required
+// records are too long, they are sent in part, with TC (RFC 2181 section 9), as BIND and CoreDNS
+// do: clients without TCP (musl before 1.2.4, busybox) use what they get. A client with DO gets no
+// partial section, because a partial RRset fails validation.
 func (e Entry) fit(limit int, do bool) (n, end int, tc bool) {
 	answers := int(e.count(answer))
 	withAuthority := answers + int(e.count(authority))
@@ -36,8 +36,8 @@ func (e Entry) fit(limit int, do bool) (n, end int, tc bool) {
 func (e Entry) required(do bool) int {
 	switch {
 	case e.qtype() == dns.TypeSRV:
-		// Some clients, such as HAProxy, take the targets' addresses from the additional section, and CoreDNS
-		// sets TC if one is missing.
+		// Some clients, such as HAProxy, take the targets' addresses from the additional section,
+		// and CoreDNS sets TC if one is missing.
 		return e.records()
 	case do, e.Kind() == Negative: // validation and negative caching use the authority section
 		return int(e.count(answer)) + int(e.count(authority))

@@ -2,8 +2,8 @@ package cache
 
 import "time"
 
-// SetOutage says whether the upstream is in an outage from now on. [TTLPolicy.OutageStale] is then the
-// stale window of every answer, whenever it was stored. Cached failures end with the outage.
+// SetOutage says whether the upstream is in an outage from now on. [TTLPolicy.OutageStale] is then
+// the stale window of every answer, whenever it was stored. Cached failures end with the outage.
 func (c *Cache) SetOutage(outage bool, now time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -43,16 +43,18 @@ type Policy struct {
 	// TTL is called for the qname and every CNAME target. The smallest limits apply.
 	TTL func(name []byte) TTLPolicy
 
-	// LimitData, if not nil, may lower those limits for a response that answers with more than its CNAME
-	// chain. owner is the last CNAME target, or else the qname.
+	// LimitData, if not nil, may lower those limits for a response that answers with more than its
+	// CNAME chain. owner is the last CNAME target, or else the qname.
 	LimitData func(owner []byte, limits TTLPolicy) TTLPolicy
 
-	// Lifetime, if not nil, may replace the time for which a response is fresh, within the limits. The
-	// TTLs in replies are then not aged, as if each came from the upstream. chain holds the qname and
-	// the CNAME targets, and ttl is the response's own lifetime, which is not 0. m is read-only.
+	// Lifetime, if not nil, may replace the time for which a response is fresh, within the limits.
+	// The TTLs in replies are then not aged, as if each came from the upstream. chain holds the
+	// qname and the CNAME targets, and ttl is the response's own lifetime, which is not 0. m is
+	// read-only.
 	Lifetime func(chain [][]byte, m *dns.Msg, ttl time.Duration) (lifetime time.Duration, replaced bool)
 
-	// MinTTL raises each lower TTL, and with it the time for which the response is fresh. The limits take precedence.
+	// MinTTL raises each lower TTL, and with it the time for which the response is fresh. The
+	// limits take precedence.
 	MinTTL time.Duration
 
 	// Rotate reports whether the address records for a qname are rotated in each reply.

@@ -7,8 +7,8 @@ import (
 	"github.com/dnsguard/dnsguard/internal/dnswire"
 )
 
-// staleTTL limits the TTLs in stale replies, in seconds (RFC 8767 section 4). Shorter ones are kept,
-// so that clients do not cache a stale record for longer than a fresh one.
+// staleTTL limits the TTLs in stale replies, in seconds (RFC 8767 section 4). Shorter ones are
+// kept, so that clients do not cache a stale record for longer than a fresh one.
 const staleTTL = 30
 
 // clampStaleTTL returns a record's TTL in a stale reply, which RFC 8767 requires to be above 0.
@@ -26,8 +26,8 @@ type ReplyOptions struct {
 	Keepalive time.Duration
 	// Options are further EDNS options, packed by dnswire.AppendOption.
 	Options []byte
-	// Alias answers a query for another name. The reply starts with a CNAME record from that name to
-	// the entry's, with AliasTTL, and has neither AA nor AD.
+	// Alias answers a query for another name. The reply starts with a CNAME record from that name
+	// to the entry's, with AliasTTL, and has neither AA nor AD.
 	Alias    bool
 	AliasTTL time.Duration
 }
@@ -35,8 +35,8 @@ type ReplyOptions struct {
 // AppendReply appends the reply to a query to dst. q is the parsed form of query, which
 // must hold at least the header and the question.
 //
-// The ID, question, RD and CD come from the query; AA, AD and the rcode from the entry.
-// TTLs are aged to o.Now unless they are fixed, and the reply has an OPT record if the query does. A reply
+// The ID, question, RD and CD come from the query; AA, AD and the rcode from the entry. TTLs are
+// aged to o.Now unless they are fixed, and the reply has an OPT record if the query does. A reply
 // longer than o.Limit is truncated, with TC if required records are missing.
 //
 // Unless o.Alias is set, the query must have the entry's question. If the names differ in
@@ -87,9 +87,9 @@ func (e Entry) AppendReply(dst, query []byte, q *dnswire.Query, o ReplyOptions) 
 	return dst
 }
 
-// appendRecords appends the records that fit into a reply of limit bytes, and returns their number and
-// whether TC must be set. dst must already hold at least e.firstRecord() bytes, because the records
-// are patched at their offsets in a reply to the entry's own question.
+// appendRecords appends the records that fit into a reply of limit bytes, and returns their number
+// and whether TC must be set. dst must already hold at least e.firstRecord() bytes, because the
+// records are patched at their offsets in a reply to the entry's own question.
 func (e Entry) appendRecords(dst []byte, q *dnswire.Query, o *ReplyOptions, limit int) (_ []byte, n int, tc bool) {
 	from := e.firstRecord()
 	body := e.body()

@@ -7,8 +7,8 @@ import (
 	"github.com/hashicorp/golang-lru/v2/simplelru"
 )
 
-// owner identifies the share of the reserve that an answer is charged to. Values are not reused, so an
-// answer can outlive its owner.
+// owner identifies the share of the reserve that an answer is charged to. Values are not reused, so
+// an answer can outlive its owner.
 type owner uint64
 
 const (
@@ -17,8 +17,8 @@ const (
 	firstClient
 )
 
-// maxOwners is twice the addresses of 250 dual-stack pods. Beyond it, the client that has gone longest
-// without a cache miss is released.
+// maxOwners is twice the addresses of 250 dual-stack pods. Beyond it, the client that has gone
+// longest without a cache miss is released.
 const maxOwners = 1000
 
 // share holds one owner's answers in the reserve.
@@ -27,9 +27,9 @@ type share struct {
 	bytes int64
 }
 
-// reserve keeps answers that the segments have evicted. When it is full, the largest share loses its
-// oldest answer, so a client that floods the cache displaces its own answers (max-min fairness).
-// It is not safe for concurrent use.
+// reserve keeps answers that the segments have evicted. When it is full, the largest share loses
+// its oldest answer, so a client that floods the cache displaces its own answers (max-min
+// fairness). It is not safe for concurrent use.
 type reserve struct {
 	bytes, limit int64
 
@@ -50,8 +50,9 @@ func newReserve(limit int64) *reserve {
 	return r
 }
 
-// Release ends the share of a client that has left the node. Its answers stay cached, and are charged to
-// one share for all such clients. Otherwise pod churn would make the running pods' shares ever smaller.
+// Release ends the share of a client that has left the node. Its answers stay cached, and are
+// charged to one share for all such clients. Otherwise pod churn would make the running pods'
+// shares ever smaller.
 func (c *Cache) Release(client netip.Addr) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -68,8 +69,9 @@ func (r *reserve) disown(_ netip.Addr, o owner) {
 	}
 }
 
-// ownerAfter returns the owner of an answer that client has fetched, given that of the key's previous
-// answer. A client cannot take over a neighbour's answer, because it could then have it evicted.
+// ownerAfter returns the owner of an answer that client has fetched, given that of the key's
+// previous answer. A client cannot take over a neighbour's answer, because it could then have it
+// evicted.
 func (r *reserve) ownerAfter(previous owner, client netip.Addr) owner {
 	if !client.IsValid() {
 		return previous
@@ -120,8 +122,8 @@ func (r *reserve) remove(it *item) bool {
 	return true
 }
 
-// victim returns the item to evict from a reserve that is over its limit. Replicas of one workload ask
-// for the same names, so the answers of multiple clients are entitled to half of the reserve.
+// victim returns the item to evict from a reserve that is over its limit. Replicas of one workload
+// ask for the same names, so the answers of multiple clients are entitled to half of the reserve.
 func (r *reserve) victim() *item {
 	if common := r.shares[multiple]; common.bytes > r.limit/2 {
 		return itemOf(common.items.Front())

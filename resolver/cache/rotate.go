@@ -16,8 +16,8 @@ func rotation(id uint16, n int) int {
 }
 
 // addressSet returns the index and size of the first A or AAAA RRset of a section, given its RRsets
-// and the length of each packed record. Only adjacent records of equal length can be rotated in place,
-// so n is 0 for others.
+// and the length of each packed record. Only adjacent records of equal length can be rotated in
+// place, so n is 0 for others.
 func addressSet(section []dns.RR, sets []rrset, lengths []int) (first, n int) {
 	i := slices.IndexFunc(sets, func(set rrset) bool {
 		t := set[0].Header().Rrtype

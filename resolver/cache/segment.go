@@ -137,7 +137,8 @@ func (s *segments) add(it *item) bool {
 	return true
 }
 
-// largerProbation returns the larger segment of new answers. The other limits leave the two 10 % of the size.
+// largerProbation returns the larger segment of new answers. The other limits leave the two 10 % of
+// the size.
 func (s *segments) largerProbation() *segment {
 	if s.lists[negative].bytes > s.lists[probation].bytes {
 		return &s.lists[negative]
@@ -145,8 +146,8 @@ func (s *segments) largerProbation() *segment {
 	return &s.lists[probation]
 }
 
-// evict removes the least recently used item of a segment. A protected answer is demoted, and any other
-// moves to the reserve.
+// evict removes the least recently used item of a segment. A protected answer is demoted, and any
+// other moves to the reserve.
 func (s *segments) evict(seg *segment) {
 	_, it, _ := seg.lru.GetOldest()
 	s.remove(it)

@@ -30,7 +30,8 @@ type ClusterName struct {
 
 	name []byte
 	zone []byte
-	// top is the only suffix that can be a cut: the Service's name, or for a LastStep the child of the zone.
+	// top is the only suffix that can be a cut: the Service's name, or for a LastStep the child of
+	// the zone.
 	top []byte
 }
 
@@ -71,8 +72,9 @@ func firstLabel(name []byte) []byte { return name[1 : 1+int(name[0])] }
 // parent returns name without its first label.
 func parent(name []byte) []byte { return name[1+int(name[0]):] }
 
-// TrimDomain returns the Service name in zone that a search step starts with, or nil. With ndots 5, even
-// a Service's full name is first tried in each search domain, as in db.pay.svc.cluster.local.ec2.internal.
+// TrimDomain returns the Service name in zone that a search step starts with, or nil. With ndots 5,
+// even a Service's full name is first tried in each search domain, as in
+// db.pay.svc.cluster.local.ec2.internal.
 func TrimDomain(step, zone []byte) []byte {
 	const serviceLabels = 3 // <service>.<namespace>.svc
 	rest := step
@@ -89,8 +91,8 @@ func TrimDomain(step, zone []byte) []byte {
 	return serviceName(step[:len(step)-len(rest)], zone)
 }
 
-// AppendZone returns the Service name in zone that step abbreviates, or nil. With ndots 2 or less, db.pay.svc is
-// first tried without any domain.
+// AppendZone returns the Service name in zone that step abbreviates, or nil. With ndots 2 or less,
+// db.pay.svc is first tried without any domain.
 func AppendZone(step, zone []byte) []byte { return serviceName(step[:len(step)-1], zone) }
 
 // serviceName returns labels followed by zone, or nil unless that has the form of a Service's name.
@@ -102,8 +104,8 @@ func serviceName(labels, zone []byte) []byte {
 	return name
 }
 
-// Service is what is known about the Service that a name belongs to. The zero value, as for a headless
-// or ExternalName Service, determines no response.
+// Service is what is known about the Service that a name belongs to. The zero value, as for a
+// headless or ExternalName Service, determines no response.
 type Service struct {
 	Absent     bool
 	ClusterIPs []netip.Addr
@@ -114,8 +116,8 @@ func (n ClusterName) absent(s Service) bool {
 	return n.Place == LastStep || (n.top != nil && s.Absent)
 }
 
-// Cut returns the ancestor whose NXDOMAIN for type A implies that the name has no address (RFC 8020), or
-// nil. It is a suffix of the name:
+// Cut returns the ancestor whose NXDOMAIN for type A implies that the name has no address
+// (RFC 8020), or nil. It is a suffix of the name:
 //
 //	api.example.com.shop.svc.cluster.local   com.shop.svc.cluster.local, if that Service is absent
 //	api.example.com.cluster.local            com.cluster.local
@@ -132,8 +134,8 @@ func (n ClusterName) Cut(s Service) []byte {
 // responseTTL is the kubernetes plugin's default, in seconds.
 const responseTTL = 5
 
-// Response returns the kubernetes plugin's response to a query of type A or AAAA, or nil if it depends
-// on more than s.
+// Response returns the kubernetes plugin's response to a query of type A or AAAA, or nil if it
+// depends on more than s.
 func (n ClusterName) Response(qtype uint16, s Service) *dns.Msg {
 	absent := n.absent(s)
 	hasClusterIP := n.Place == ServiceName && s.ClusterIPs != nil
@@ -180,8 +182,8 @@ func clusterSOA(zone string) *dns.SOA {
 }
 
 // special reports whether the kubernetes plugin has rules of its own for the name: its name server
-// ns.dns, the label "any", which is a wildcard before CoreDNS 1.9, and labels that are not host names,
-// such as "*" and those of SRV records.
+// ns.dns, the label "any", which is a wildcard before CoreDNS 1.9, and labels that are not host
+// names, such as "*" and those of SRV records.
 func (n ClusterName) special() bool {
 	for rest := n.name; len(rest) > len(n.zone); rest = parent(rest) {
 		if label := firstLabel(rest); string(label) == "any" || bytes.ContainsFunc(label, notInHostName) {

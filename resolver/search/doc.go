@@ -9,9 +9,10 @@
 //	api.example.com.example.net
 //	api.example.com
 //
-// [Policy.ListOf] derives a pod's list, and [List.Expansions] gives the steps for a client that does
-// not search. [ClusterName] models how CoreDNS's kubernetes plugin responds to the steps inside the
-// cluster: which of them share an NXDOMAIN cut, and which follow from the Services alone.
+// [Policy.ListOf] derives a pod's list, and [List.Expansions] gives the steps for a client that
+// does not search. [ClusterName] models how CoreDNS's kubernetes plugin responds to the steps
+// inside the cluster: which of them share an NXDOMAIN cut, and which follow from the Services
+// alone.
 //
 // The package does no I/O. Names of type []byte are lowercased and in wire form.
 //

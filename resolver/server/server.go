@@ -43,9 +43,9 @@ type Config struct {
 	ReceiveBuffer int
 	// Control is called for each socket before it is bound.
 	Control func(fd int) error
-	// Admit maps a peer to the client that it stands for and decides its access. It is called
-	// for each connection and each query, and may block only for TCP. age is that of the connection,
-	// or 0 for UDP. By default every peer is its own client and is allowed.
+	// Admit maps a peer to the client that it stands for and decides its access. It is called for
+	// each connection and each query, and may block only for TCP. age is that of the connection, or
+	// 0 for UDP. By default every peer is its own client and is allowed.
 	Admit func(peer netip.AddrPort, t resolver.Transport, age time.Duration) (client netip.Addr, a Access)
 	// Recheck provides [resolver.Request.Recheck] for TCP queries whose access is CacheOnly.
 	Recheck func(peer netip.AddrPort, done func(allowed bool))
@@ -140,8 +140,9 @@ func (s *Server) HasCapacity(client netip.Addr) bool {
 	return s.withinTotalLocked() && s.withinShareLocked(client)
 }
 
-// SetOutage says whether the server that takes the excess connections is failing. HasCapacity then ignores
-// [Limits.Conns], so that new connections displace those of the largest client instead of failing there.
+// SetOutage says whether the server that takes the excess connections is failing. HasCapacity then
+// ignores [Limits.Conns], so that new connections displace those of the largest client instead of
+// failing there.
 func (s *Server) SetOutage(outage bool) {
 	s.account(netip.Addr{}, func() { s.outage = outage })
 }

@@ -174,8 +174,8 @@ type cost struct{ conn, client int }
 func connCost(c *conn) cost    { return cost{conn: 1, client: c.usage.conns} }
 func backlogCost(c *conn) cost { return cost{conn: c.backlog, client: c.usage.backlog} }
 
-// shedBefore reports whether a should be closed rather than b. It compares their clients' costs, then
-// their own, and finally chooses the older.
+// shedBefore reports whether a should be closed rather than b. It compares their clients' costs,
+// then their own, and finally chooses the older.
 func shedBefore(a, b *conn, costOf func(*conn) cost) bool {
 	costA := costOf(a)
 	costB := costOf(b)
@@ -316,7 +316,8 @@ func (c *conn) serve() {
 		c.usage.yield()
 	}
 
-	// No response is pending once this goroutine holds every slot. It still has that of the failed read.
+	// No response is pending once this goroutine holds every slot. It still has that of the failed
+	// read.
 	for range maxPipelined - 1 {
 		c.takeSlot()
 	}
@@ -341,8 +342,8 @@ func (c *conn) pace(size int) {
 	}
 }
 
-// readQuery reads the next query into buf, and returns it with the client's current access. It closes
-// the connection if that is Deny, or if the peer now stands for another client.
+// readQuery reads the next query into buf, and returns it with the client's current access. It
+// closes the connection if that is Deny, or if the peer now stands for another client.
 func (c *conn) readQuery(in io.Reader, buf []byte) ([]byte, Access, error) {
 	_ = c.socket.SetReadDeadline(time.Now().Add(idleTimeout))
 	if until := c.server.drainUntil.Load(); until != nil { // checked second, or Shutdown could be missed

@@ -84,8 +84,8 @@ func newUDPReader(s *Server, conn *net.UDPConn) (*udpReader, error) {
 	return u, nil
 }
 
-// read is the callback of RawConn.Read. It receives a batch, and returns true to pass that batch or an
-// error to run, or false to wait for more datagrams.
+// read is the callback of RawConn.Read. It receives a batch, and returns true to pass that batch or
+// an error to run, or false to wait for more datagrams.
 //
 // A single datagram means that the queue is now empty, so read serves it and lets
 // RawConn.Read wait, which saves one of five system calls. No wakeup is lost: the
@@ -176,7 +176,8 @@ func (u *udpReader) serve() {
 		u.out = append(u.out, u.in.Reply(i, len(u.buf)))
 		copied := copy(u.in.Buffer(i), u.buf)
 		if copied < len(u.buf) {
-			// It is too long for the batch. Send it from buf, before the next response overwrites that.
+			// It is too long for the batch. Send it from buf, before the next response overwrites
+			// that.
 			u.long.Base = &u.buf[0]
 			u.long.SetLen(len(u.buf))
 			u.out[len(u.out)-1].Iov = &u.long

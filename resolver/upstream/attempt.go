@@ -52,8 +52,9 @@ type attempt struct {
 	connecting atomic.Bool // its SYN is unanswered
 }
 
-// sendUDP sends the query from a socket that the exchange releases when it ends. Until then no other
-// attempt can get the same port. A retransmission gets a new socket, and so a new choice of endpoint.
+// sendUDP sends the query from a socket that the exchange releases when it ends. Until then no
+// other attempt can get the same port. A retransmission gets a new socket, and so a new choice of
+// endpoint.
 func (a *attempt) sendUDP() {
 	a.path.countQuery()
 	reusable := len(a.x.attempts) == 0 && a.x.udpSize == dnswire.UDPSize
@@ -119,7 +120,8 @@ func (a *attempt) report(e event) {
 func (a *attempt) evaluate(wire []byte) event {
 	rtt := time.Since(a.sent)
 	size := expandedLen(wire)
-	// parse checks the match too, but only after the wait for decoding, in which a spoofer could guess again.
+	// parse checks the match too, but only after the wait for decoding, in which a spoofer could
+	// guess again.
 	if size > maxExpanded || !dnswire.IsResponseTo(wire, a.query) {
 		return a.mismatch()
 	}
@@ -170,9 +172,9 @@ func (a *attempt) mismatch() event {
 	return event{outcome: networkError, err: errMismatched}
 }
 
-// observe passes a response's round-trip time to the RTO, and its rcode to Health. It ignores the spare
-// connection, which works even while new flows fail. REFUSED from the Service does not count as healthy,
-// because CoreDNS's acl plugin may refuse every query from the node.
+// observe passes a response's round-trip time to the RTO, and its rcode to Health. It ignores the
+// spare connection, which works even while new flows fail. REFUSED from the Service does not count
+// as healthy, because CoreDNS's acl plugin may refuse every query from the node.
 func (a *attempt) observe(wire []byte, rtt time.Duration) {
 	if a.onSpare {
 		return

@@ -32,7 +32,8 @@ func (f *Forwarder) controlTCP(network, address string, c syscall.RawConn) error
 		s := int(fd)
 		optErr = errors.Join(
 			syscall.SetsockoptInt(s, syscall.SOL_SOCKET, syscall.SO_RCVBUF, tcpReceiveBuffer),
-			// Close with a reset. TIME_WAIT would hold the port for 60 s and the conntrack entry for 120 s.
+			// Close with a reset. TIME_WAIT would hold the port for 60 s and the conntrack entry
+			// for 120 s.
 			syscall.SetsockoptLinger(s, syscall.SOL_SOCKET, syscall.SO_LINGER, &syscall.Linger{Onoff: 1}))
 	})
 	if err := errors.Join(err, optErr); err != nil {

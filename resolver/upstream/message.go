@@ -75,8 +75,8 @@ func blockReason(m *dns.Msg) uint16 {
 	return 0
 }
 
-// hasAllRecords rejects two defects that miekg/dns tolerates: fewer records than the header counts, and
-// the empty RDATA of dynamic updates.
+// hasAllRecords rejects two defects that miekg/dns tolerates: fewer records than the header counts,
+// and the empty RDATA of dynamic updates.
 func hasAllRecords(m *dns.Msg, wire []byte) bool {
 	records := slices.Concat(m.Answer, m.Ns, m.Extra)
 	for _, rr := range records {

@@ -10,8 +10,8 @@ import (
 	"github.com/dnsguard/dnsguard/internal/dnswire"
 )
 
-// pool is a set of equivalent servers, any of which may get an attempt. The Service is alone in its pool,
-// because kube-proxy chooses among its endpoints.
+// pool is a set of equivalent servers, any of which may get an attempt. The Service is alone in its
+// pool, because kube-proxy chooses among its endpoints.
 type pool struct {
 	servers []*server // never empty
 	rtos    [numLatencyClasses]rto
@@ -58,8 +58,8 @@ func (p *pool) latencyOf(q *Query) latencyClass {
 	return externalName
 }
 
-// nextServer returns the server for a new attempt: the one with the lowest penalty and, in a tie, a random
-// one or the first.
+// nextServer returns the server for a new attempt: the one with the lowest penalty and, in a tie, a
+// random one or the first.
 func (x *exchange) nextServer() *server {
 	servers := x.pool.servers
 	if len(servers) > 1 && !x.f.config.Ordered {
@@ -69,7 +69,8 @@ func (x *exchange) nextServer() *server {
 	return slices.MinFunc(servers, func(a, b *server) int { return cmp.Compare(x.penalty(a), x.penalty(b)) })
 }
 
-// The penalties of a server. A pending attempt may only have been lost, so it counts less than a failed one.
+// The penalties of a server. A pending attempt may only have been lost, so it counts less than a
+// failed one.
 const (
 	avoidedPenalty = 1
 	pendingPenalty = 2 // for each attempt

@@ -13,8 +13,8 @@ func newPool(t *testing.T, servers ...handler) *fakeNet {
 	return newFakeNet(t, Config{Routes: everything(Auto, addrs(len(servers))...)}, servers)
 }
 
-// A route's servers are equivalent, so a broken one must cost no query and little time. A hung server still
-// answers its health checks.
+// A route's servers are equivalent, so a broken one must cost no query and little time. A hung
+// server still answers its health checks.
 func TestBrokenServerInPool(t *testing.T) {
 	near := delayed(2*ms, healthy)
 	hung := script(drop)

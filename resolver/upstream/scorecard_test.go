@@ -40,8 +40,8 @@ func (s score) String() string {
 		s.failed, s.load, s.probes, s.p99.Round(ms))
 }
 
-// TestScorecard compares the Forwarder with a control, which sends each query once from a new socket.
-// Run it with -v for the figures of docs/design/upstreams.md.
+// TestScorecard compares the Forwarder with a control, which sends each query once from a new
+// socket. Run it with -v for the figures of docs/design/upstreams.md.
 func TestScorecard(t *testing.T) {
 	var (
 		near    = behind(delayed(30*ms, healthy))
@@ -153,8 +153,8 @@ func chance(p float64) func(*received) bool {
 // behind passes external names to the resolver behind CoreDNS.
 func behind(resolver handler) handler { return when(under("cluster.local."), healthy, resolver) }
 
-// recursive is CoreDNS with a resolver for which 80% of the names take 2 ms, 15% take 20 to 150 ms and
-// 5% take 300 to 900 ms. A repeated query is answered just after the previous one: at the same
+// recursive is CoreDNS with a resolver for which 80% of the names take 2 ms, 15% take 20 to 150 ms
+// and 5% take 300 to 900 ms. A repeated query is answered just after the previous one: at the same
 // instant, the order of goroutines would decide which round-trip time is sampled.
 func recursive() handler {
 	roll := dice("latency")
@@ -186,7 +186,8 @@ func pausing(after, length time.Duration, h handler) handler {
 	}
 }
 
-// saturated handles one query per interval, and drops UDP queries that would wait longer than maxWait.
+// saturated handles one query per interval, and drops UDP queries that would wait longer than
+// maxWait.
 func saturated(interval, maxWait time.Duration) handler {
 	var mu sync.Mutex
 	var idleAt time.Time

@@ -11,12 +11,12 @@ import (
 )
 
 const (
-	// socketLife is how long a UDP socket takes new queries. It bounds the time that a spoofer has to find
-	// the port, and how long its flow stays with one endpoint. After 2 s, Linux would keep the
-	// conntrack entry for 120 s instead of 30.
+	// socketLife is how long a UDP socket takes new queries. It bounds the time that a spoofer has
+	// to find the port, and how long its flow stays with one endpoint. After 2 s, Linux would keep
+	// the conntrack entry for 120 s instead of 30.
 	socketLife = time.Second
-	// maxDatagram is above the EDNS size that we normally advertise. A longer response fails to parse
-	// and is fetched over TCP.
+	// maxDatagram is above the EDNS size that we normally advertise. A longer response fails to
+	// parse and is fetched over TCP.
 	maxDatagram = 1500
 )
 

@@ -41,7 +41,8 @@ func TestSocketReuse(t *testing.T) {
 	}
 }
 
-// A spoofer who knows the port of an idle socket must not be able to queue guesses for its next query.
+// A spoofer who knows the port of an idle socket must not be able to queue guesses for its next
+// query.
 func TestGuessClosesAnIdleSocket(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newServers(t, Auto, healthy)

@@ -20,8 +20,9 @@ const (
 	keepalivesPerConn = 10
 )
 
-// spare is a TCP connection to CoreDNS that is used only while new flows fail, as when the conntrack
-// table is full. CoreDNS handles the queries of a connection sequentially, so they take turns.
+// spare is a TCP connection to CoreDNS that is used only while new flows fail, as when the
+// conntrack table is full. CoreDNS handles the queries of a connection sequentially, so they take
+// turns.
 type spare struct {
 	path      *path
 	conn      net.Conn

@@ -35,7 +35,8 @@ func TestSpareLifecycle(t *testing.T) {
 		previous.peer.Close()
 		time.Sleep(keepaliveInterval)
 		expectNew("closed by the server")
-		// Any keepalive may replace the connection, and the old one then stays for a query's timeout.
+		// Any keepalive may replace the connection, and the old one then stays for a query's
+		// timeout.
 		time.Sleep(200*keepaliveInterval + defaultTimeout)
 		expectNew("much later")
 	})

@@ -19,7 +19,8 @@ func CPU(pid int) (time.Duration, error) {
 	return cpu, nil
 }
 
-// ThreadCPU returns the user and system time of the calling thread, which the caller must have locked.
+// ThreadCPU returns the user and system time of the calling thread, which the caller must have
+// locked.
 func ThreadCPU() (time.Duration, error) { return readClock(unix.CLOCK_THREAD_CPUTIME_ID) }
 
 func readClock(id int32) (time.Duration, error) {

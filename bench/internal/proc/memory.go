@@ -15,11 +15,11 @@ import (
 // kernelStack is the size of a thread's kernel stack on amd64 and arm64.
 const kernelStack = 16 << 10
 
-// Unreclaimable returns the bytes of a process that a node without swap cannot reclaim: anonymous and
-// shared memory, page tables, kernel stacks, and the eBPF maps and programs that it has open.
-// Unlike RSS, it excludes the pages of the executable. Socket buffers are not counted.
-// The kernel reports only an estimate for maps before Linux 6.4, commit 90a5527d7686 ("bpf: add new
-// map ops ->map_mem_usage") and its series.
+// Unreclaimable returns the bytes of a process that a node without swap cannot reclaim: anonymous
+// and shared memory, page tables, kernel stacks, and the eBPF maps and programs that it has open.
+// Unlike RSS, it excludes the pages of the executable. Socket buffers are not counted. The kernel
+// reports only an estimate for maps before Linux 6.4, commit 90a5527d7686
+// ("bpf: add new map ops ->map_mem_usage") and its series.
 func Unreclaimable(pid int) (int64, error) {
 	dir := fmt.Sprint("/proc/", pid)
 	status, statusErr := readFields(dir + "/status")
@@ -44,7 +44,8 @@ func PeakResident(pid int) (int64, error) {
 	return status["VmHWM"] << 10, nil
 }
 
-// bpfMemory adds up the eBPF objects in an fdinfo directory. Several descriptors can refer to one object.
+// bpfMemory adds up the eBPF objects in an fdinfo directory. Several descriptors can refer to one
+// object.
 func bpfMemory(dir string) (total int64, err error) {
 	entries, err := os.ReadDir(dir)
 	if err != nil {

@@ -27,7 +27,8 @@ type Totals struct {
 	Strict int
 	// Disturbed counts the comparable lookups whose failure would be excused as noise.
 	Disturbed int
-	// These count the lookups whose results differ between the nodes, whether or not an exception covers them.
+	// These count the lookups whose results differ between the nodes, whether or not an exception
+	// covers them.
 	FailedGuarded, FailedControl, LateGuarded int
 }
 

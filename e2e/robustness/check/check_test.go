@@ -246,8 +246,8 @@ func TestCheck(t *testing.T) {
 	}
 }
 
-// A connection that was opened during a bypass ends with its CoreDNS pod, as the control's does. The
-// twins do not notice that in the same lookup if it falls between the exits of their pods.
+// A connection that was opened during a bypass ends with its CoreDNS pod, as the control's does.
+// The twins do not notice that in the same lookup if it falls between the exits of their pods.
 func TestResetInRollout(t *testing.T) {
 	const served, bypassed = 1, 11
 	w := windows{window(CutOff, 10, 12), window(Lameduck, 30, 35), window(Lameduck, 30.2, 35.2)}

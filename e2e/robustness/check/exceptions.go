@@ -48,7 +48,8 @@ const (
 	failureTTL = 5 * time.Second
 	// forwardTimeout is how long CoreDNS's forward plugin tries to resolve a query.
 	forwardTimeout = 5 * time.Second
-	// readTimeout is how long one of its attempts waits. The query can fail that long after a recovery.
+	// readTimeout is how long one of its attempts waits. The query can fail that long after a
+	// recovery.
 	readTimeout = 2 * time.Second
 	// earlyReinjection is how long dnsguard holds an unanswered query before it reinjects it.
 	earlyReinjection = 300 * time.Millisecond
@@ -60,7 +61,8 @@ const (
 	unprobedLimit = 5 * time.Second
 	// gracePeriod is how long the guard keeps a new flow to an endpoint that has left.
 	gracePeriod = 950 * time.Millisecond
-	// removalTrusted is how long after an endpoint has left the guard deletes its flows without a probe.
+	// removalTrusted is how long after an endpoint has left the guard deletes its flows without a
+	// probe.
 	removalTrusted = 30 * time.Second
 	// nextLookup is the time for a client to notice that its connection was closed.
 	nextLookup = 500 * time.Millisecond

@@ -63,7 +63,8 @@ type Client struct {
 	Search    bool `json:",omitzero"` // libc, with a pod's search list
 	OptedOut  bool `json:",omitzero"` // its pod is never intercepted, so only the guard affects it
 
-	// RetriesOverTCP is set if the client repeats a truncated query over TCP. The key is that of the saved histories.
+	// RetriesOverTCP is set if the client repeats a truncated query over TCP. The key is that of
+	// the saved histories.
 	RetriesOverTCP bool `json:"Fallback,omitzero"`
 }
 

@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// mustSurvive reports whether an upstream that the lookup needs is down, but dnsguard can answer from
-// its cache, the Service watch or a resolver of the node.
+// mustSurvive reports whether an upstream that the lookup needs is down, but dnsguard can answer
+// from its cache, the Service watch or a resolver of the node.
 func (h *History) mustSurvive(l Lookup) bool {
 	if l.Client.OptedOut || h.neverAllowed(l) {
 		return false
@@ -22,7 +22,8 @@ func (h *History) mustSurvive(l Lookup) bool {
 	return known || fromWatch || h.onlySearchFails(l) || h.directInOutage(l)
 }
 
-// directInOutage reports whether l goes past kube-dns, in an outage that dnsguard must have noticed.
+// directInOutage reports whether l goes past kube-dns, in an outage that dnsguard must have
+// noticed.
 func (h *History) directInOutage(l Lookup) bool {
 	return l.Name.Direct && h.any([]State{Outage}, func(w Window) bool {
 		noticed := w.From+detection+Precision < l.At && l.end() <= w.To
@@ -36,8 +37,8 @@ func (h *History) mustFailOver(l Lookup) bool {
 	return l.Name.Direct && h.overlaps(l.At, l.At, ResolverDown) && !kubeDNSFails && h.goesDirect(l, l.At)
 }
 
-// goesDirect reports whether dnsguard has served the client since the given time, may forward for it, and
-// has a resolver that works.
+// goesDirect reports whether dnsguard has served the client since the given time, may forward for
+// it, and has a resolver that works.
 func (h *History) goesDirect(l Lookup, since time.Duration) bool {
 	if h.overlaps(l.At-2*failureTTL, l.end(), NoResolver, ResolverSlow, OverLimit, ConntrackFull) {
 		return false
@@ -45,8 +46,8 @@ func (h *History) goesDirect(l Lookup, since time.Duration) bool {
 	return !h.mayBypass(l, since, l.end()) && !h.connectedToKubeDNS(l) && h.probed(l)
 }
 
-// admittedWhileIdle reports whether dnsguard must have noticed the end of the pod's denial, even if the
-// pod has sent no query since. That takes one lease after a short denial.
+// admittedWhileIdle reports whether dnsguard must have noticed the end of the pod's denial, even if
+// the pod has sent no query since. That takes one lease after a short denial.
 func (h *History) admittedWhileIdle(l Lookup) bool {
 	return h.about(l.Pod).any([]State{Denied}, func(w Window) bool {
 		return w.To-w.From < lease && h.probedWhileIdle(l, w.From, lease)
@@ -61,16 +62,16 @@ func (h *History) deniedWhileIdle(l Lookup) bool {
 	})
 }
 
-// probedWhileIdle reports whether a probe that was due within the interval after from must have given the
-// running daemon a verdict before l.
+// probedWhileIdle reports whether a probe that was due within the interval after from must have
+// given the running daemon a verdict before l.
 func (h *History) probedWhileIdle(l Lookup, from, interval time.Duration) bool {
 	verdict := from + interval + detection
 	conclusive := h.resumed(verdict, true) < from && !h.overlaps(from, verdict, Outage, Lossy)
 	return verdict < l.At && conclusive && !h.overlaps(from, l.end(), Down)
 }
 
-// onlySearchFails reports whether an unsynced CoreDNS would resolve the name, if the client got past
-// its search steps. dnsguard denies those from the Service watch.
+// onlySearchFails reports whether an unsynced CoreDNS would resolve the name, if the client got
+// past its search steps. dnsguard denies those from the Service watch.
 func (h *History) onlySearchFails(l Lookup) bool {
 	if l.Name.inCluster() || !h.knownUnsynced(l.At, l.end()) {
 		return false
@@ -78,16 +79,16 @@ func (h *History) onlySearchFails(l Lookup) bool {
 	return !h.overlaps(l.At-2*failureTTL, l.end(), ResolverDown) && !h.overlaps(l.At, l.end(), TCPBlocked)
 }
 
-// knownUnsynced reports whether CoreDNS was unsynced and reachable throughout [from, to], and had been
-// for long enough that dnsguard must have noticed.
+// knownUnsynced reports whether CoreDNS was unsynced and reachable throughout [from, to], and had
+// been for long enough that dnsguard must have noticed.
 func (h *History) knownUnsynced(from, to time.Duration) bool {
 	from -= detection + Precision
 	return h.covers(from, to, Unsynced) && !h.overlaps(from, to, Outage, Lossy)
 }
 
-// lastResolved returns the lookup in which the client, in this pod or an earlier one, last got the name's
-// current answer from dnsguard while kube-dns was working. For a ClusterIP any answer counts, since the
-// watch has the current one.
+// lastResolved returns the lookup in which the client, in this pod or an earlier one, last got the
+// name's current answer from dnsguard while kube-dns was working. For a ClusterIP any answer
+// counts, since the watch has the current one.
 func (h *History) lastResolved(l Lookup) (resolved Lookup, ok bool) {
 	for _, e := range slices.Backward(h.Lookups) {
 		if e.Name.FQDN != l.Name.FQDN || e.Client != l.Client || e.end() >= l.At {
@@ -105,7 +106,8 @@ func (h *History) lastResolved(l Lookup) (resolved Lookup, ok bool) {
 	return Lookup{}, false
 }
 
-// bypassedSinceResolved reports whether a restart or a bypass can explain that dnsguard had no answer.
+// bypassedSinceResolved reports whether a restart or a bypass can explain that dnsguard had no
+// answer.
 func (h *History) bypassedSinceResolved(l Lookup) bool {
 	since := l.At
 	if resolved, ok := h.lastResolved(l); ok {
@@ -121,8 +123,9 @@ func (h *History) hungWhileUnsynced(w Window, l Lookup) bool {
 	return w.State == Hung && w.To+Precision < l.At && h.knownUnsynced(w.From, l.At)
 }
 
-// restartedWithoutEndpoints reports whether w is part of a restart after which dnsguard must answer l
-// from the Service watch. It is not ready then, but the watch shows that kube-dns is down for everyone.
+// restartedWithoutEndpoints reports whether w is part of a restart after which dnsguard must answer
+// l from the Service watch. It is not ready then, but the watch shows that kube-dns is down for
+// everyone.
 func (h *History) restartedWithoutEndpoints(w Window, l Lookup) bool {
 	if w.State != Down || !l.Name.ClusterIP {
 		return false
@@ -134,8 +137,8 @@ func (h *History) restartedWithoutEndpoints(w Window, l Lookup) bool {
 	})
 }
 
-// refreshFailed reports whether l got a stale answer for a name whose refresh had already timed out, in
-// the same failure of the resolver.
+// refreshFailed reports whether l got a stale answer for a name whose refresh had already timed
+// out, in the same failure of the resolver.
 func (h *History) refreshFailed(l Lookup) bool {
 	if !h.wasTrue(l, l.Guarded) || !h.overlaps(l.At, l.At, ResolverDown) || h.connectedToKubeDNS(l) {
 		return false
@@ -148,8 +151,8 @@ func (h *History) refreshFailed(l Lookup) bool {
 	})
 }
 
-// probed reports whether the running daemon must have a verdict on the pod: it has seen one of the pod's
-// queries at a time when probes were conclusive.
+// probed reports whether the running daemon must have a verdict on the pod: it has seen one of the
+// pod's queries at a time when probes were conclusive.
 func (h *History) probed(l Lookup) bool {
 	return slices.ContainsFunc(h.Lookups, func(e Lookup) bool {
 		verdict := e.At + detection

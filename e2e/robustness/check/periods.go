@@ -35,7 +35,8 @@ var (
 		},
 	}
 
-	// When CoreDNS resumes, its resolver's response races with the deadline that has passed meanwhile.
+	// When CoreDNS resumes, its resolver's response races with the deadline that has passed
+	// meanwhile.
 	interrupted = period{
 		text: fmt.Sprintf("the first %s, if the hang lasted %s and began within %s of a lookup of the name",
 			inSeconds(failureTTL), inSeconds(forwardTimeout), inSeconds(Precision)),
@@ -143,8 +144,8 @@ var (
 		},
 	}
 
-	// One answered probe ends an outage. A node that is cut off gets none, and needs a whole series of pod
-	// probes instead, each of which waits for the CPU.
+	// One answered probe ends an outage. A node that is cut off gets none, and needs a whole series
+	// of pod probes instead, each of which waits for the CPU.
 	starvedRecovery = period{
 		text: fmt.Sprintf("the first %[1]s; if the node is cut off, until %[1]s after that ends, for at most %[2]s",
 			inSeconds(detection), inSeconds(comparison)),
@@ -209,7 +210,8 @@ func (h *History) machineBusy(l Lookup) bool {
 	})
 }
 
-// slowWithoutCause reports whether l succeeded slowly on the control, and neither TCP nor a fault explains that.
+// slowWithoutCause reports whether l succeeded slowly on the control, and neither TCP nor a fault
+// explains that.
 func (h *History) slowWithoutCause(l Lookup) bool {
 	slow := l.Control.Took > Precision/2+ResolverLatency
 	mayUseTCP := l.Client.TCP || l.Name.Large

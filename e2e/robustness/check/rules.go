@@ -81,7 +81,8 @@ func (h *History) lookupRules() []lookupRule {
 	}
 }
 
-// succeeded reports whether r is an answer that is or was true, unless it denies a name that exists.
+// succeeded reports whether r is an answer that is or was true, unless it denies a name that
+// exists.
 func (h *History) succeeded(l Lookup, r Result) bool {
 	return h.wasTrue(l, r) && !h.deniesExisting(l, r)
 }
@@ -120,7 +121,8 @@ func (h *History) offDuringOutage(l Lookup) bool {
 	return kubeDNSDown && h.covers(l.At-switchOff, l.end(), SwitchedOff)
 }
 
-// keptConnection reports whether the client has not reconnected since its last answer, unless its twin has.
+// keptConnection reports whether the client has not reconnected since its last answer, unless its
+// twin has.
 func (h *History) keptConnection(l Lookup) bool {
 	guarded, control := h.lastDialed(l)
 	return guarded == -Forever || l.Guarded.Dialed <= guarded || l.Control.Dialed > control

@@ -91,7 +91,8 @@ var (
 	cachedFailure = scope{
 		text: "external names that have failed",
 		includes: func(h *History, l Lookup) bool {
-			// A SERVFAIL is not visible as such behind libc, or behind the CNAME of an ExternalName Service.
+			// A SERVFAIL is not visible as such behind libc, or behind the CNAME of an ExternalName
+			// Service.
 			maybeServfail := l.Guarded.Failure == "SERVFAIL" || l.Client.Search || l.Name.Alias
 			return l.Name.External && maybeServfail && h.failedBefore(l)
 		},
@@ -114,8 +115,8 @@ var (
 	noStale = scope{
 		text: "external names for which dnsguard may have no stale answer",
 		includes: func(h *History, l Lookup) bool {
-			// getaddrinfo reports SERVFAIL and a timeout alike, and may retry either. For libc, any failure or
-			// delay therefore counts as SERVFAIL.
+			// getaddrinfo reports SERVFAIL and a timeout alike, and may retry either. For libc, any
+			// failure or delay therefore counts as SERVFAIL.
 			hiddenByLibc := l.Client.Search && (l.Guarded.Answer == "" || h.wasTrue(l, l.Guarded))
 			servfail := l.Guarded.Failure == "SERVFAIL" || maskedExternal.includes(h, l) || hiddenByLibc
 			if !l.Name.External || !servfail {

@@ -75,8 +75,8 @@ func (g *CPUGroup) Request(millicores int) error {
 	return g.write("cpu.shares", strconv.Itoa(shares))
 }
 
-// AddPinned moves a process into the group, and pins it to the first core that this process may use.
-// Pinned processes therefore compete for one core, according to the requests of their groups.
+// AddPinned moves a process into the group, and pins it to the first core that this process may
+// use. Pinned processes therefore compete for one core, according to the requests of their groups.
 func (g *CPUGroup) AddPinned(ctx context.Context, pid int) error {
 	var allowed unix.CPUSet
 	if err := unix.SchedGetaffinity(0, &allowed); err != nil {
@@ -186,8 +186,8 @@ func cgroupParents(controller string) (dirs []string, v2 bool, err error) {
 	}
 }
 
-// cgroupPath finds a controller's group in the text of /proc/PID/cgroup. A controller belongs to the
-// v2 hierarchy ("0::/a/b") unless a v1 hierarchy has it ("4:memory:/a/b").
+// cgroupPath finds a controller's group in the text of /proc/PID/cgroup. A controller belongs to
+// the v2 hierarchy ("0::/a/b") unless a v1 hierarchy has it ("4:memory:/a/b").
 func cgroupPath(text, controller string) (path string, v2 bool) {
 	for line := range strings.Lines(text) {
 		hierarchy, rest, _ := strings.Cut(strings.TrimSpace(line), ":")

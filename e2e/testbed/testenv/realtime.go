@@ -12,8 +12,8 @@ import (
 )
 
 const (
-	// maxStall is just below the shortest stall that changes what a correct daemon does. It reinjects
-	// a query after 300 ms, and its heartbeat expires after 1 s.
+	// maxStall is just below the shortest stall that changes what a correct daemon does. It
+	// reinjects a query after 300 ms, and its heartbeat expires after 1 s.
 	maxStall = 250 * time.Millisecond
 	// delayResolution is the interval at which WatchDelays reads the clock.
 	delayResolution = 20 * time.Millisecond
@@ -49,8 +49,8 @@ func checkStalls(t testing.TB) {
 }
 
 // Inconclusive ends a test whose result says nothing about the code. The test fails, and
-// scripts/test.sh lists it apart from other failures. It says so if the test had already failed, since
-// that may still be a defect.
+// scripts/test.sh lists it apart from other failures. It says so if the test had already failed,
+// since that may still be a defect.
 func Inconclusive(t testing.TB, format string, args ...any) {
 	t.Helper()
 	if t.Failed() {
@@ -72,8 +72,8 @@ func (d Delay) length() time.Duration { return d.To.Sub(d.From) - delayResolutio
 // delays the other goroutines of the test that sends it, but uses CPU time to do so.
 func (d Delay) stall() time.Duration { return d.length() - d.cpu }
 
-// WatchDelays calls report for each delay longer than limit, whatever its cause. The calls come from
-// one goroutine, which has exited when stop returns.
+// WatchDelays calls report for each delay longer than limit, whatever its cause. The calls come
+// from one goroutine, which has exited when stop returns.
 func WatchDelays(limit time.Duration, report func(Delay)) (stop func()) {
 	done := make(chan struct{})
 	last := time.Now()

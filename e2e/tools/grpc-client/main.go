@@ -1,8 +1,9 @@
-// Command grpc-client connects to HOST:PORT with grpc-go's default options, once for each line of its input.
-// It prints the state of the channel when the attempt ends, or after a minute, and then a line with a dot.
+// Command grpc-client connects to HOST:PORT with grpc-go's default options, once for each line of
+// its input. It prints the state of the channel when the attempt ends, or after a minute, and then
+// a line with a dot.
 //
-// Like every program that uses Google's client libraries it links grpclb, so its resolver asks for an SRV
-// record before the addresses, and for a TXT record after them.
+// Like every program that uses Google's client libraries it links grpclb, so its resolver asks for
+// an SRV record before the addresses, and for a TXT record after them.
 package main
 
 import (

@@ -15,7 +15,8 @@ const (
 	window = time.Minute
 	// podLimit allows five records for each of the four clients of a dual-stack pod.
 	podLimit = 20
-	// nodeLimit allows ten outages of a dual-stack Service, each of which changes five states twice.
+	// nodeLimit allows ten outages of a dual-stack Service, each of which changes five states
+	// twice.
 	nodeLimit = 100
 	// queueLength holds the first verdicts of 250 dual-stack pods.
 	queueLength = 1024
@@ -39,8 +40,8 @@ type Log struct {
 	overflow int            // records in this window that found the queue full
 }
 
-// New returns a Log that writes to log while it runs. podName returns namespace/name for an address, or ""
-// if that is unknown, and must not block.
+// New returns a Log that writes to log while it runs. podName returns namespace/name for an
+// address, or "" if that is unknown, and must not block.
 func New(log *slog.Logger, podName func(netip.Addr) string) *Log {
 	return &Log{
 		log:     log,

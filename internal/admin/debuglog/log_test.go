@@ -33,7 +33,8 @@ func (o *output) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// run runs test in virtual time, and returns the logged lines. The writer blocks until test calls unblock.
+// run runs test in virtual time, and returns the logged lines. The writer blocks until test calls
+// unblock.
 func run(t *testing.T, test func(l *Log, unblock func())) []string {
 	t.Helper()
 	var out output

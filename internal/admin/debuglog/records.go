@@ -63,7 +63,8 @@ func (l *Log) DatapathFailed(c access.Client, op access.Operation, err error) {
 	l.addForClient(c, "datapath operation failed", slog.String("operation", op.String()), slog.Any("error", err))
 }
 
-// addForClient attributes a record to the pod behind the client's veth, since its address may be spoofed.
+// addForClient attributes a record to the pod behind the client's veth, since its address may be
+// spoofed.
 func (l *Log) addForClient(c access.Client, msg string, attrs ...slog.Attr) {
 	pod := l.podName(c.Pod)
 	if pod == "" {

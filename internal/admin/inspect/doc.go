@@ -1,13 +1,13 @@
-// Package inspect answers operators' questions about the running daemon: its status, its traffic, the
-// flows of its clients, and how it resolves a name. Package admin serves the answers.
+// Package inspect answers operators' questions about the running daemon: its status, its traffic,
+// the flows of its clients, and how it resolves a name. Package admin serves the answers.
 //
 //	agent ────── Publish(State) ──►┐             ┌─► Status      status.go, probes.go, guard.go
 //	resolver ─── Observe ─────────►├─ Inspector ─┼─► Workloads, Totals, Queries    traffic.go
 //	datapath ─── counters, events ►┘             └─► Flows, State.Explain, Live
 //
-// The agent publishes an immutable [State] whenever something changes. Each call reads the latest one,
-// and the Stats of the components that it points to. This package only gathers observations; package
-// status draws the conclusions.
+// The agent publishes an immutable [State] whenever something changes. Each call reads the latest
+// one, and the Stats of the components that it points to. This package only gathers observations;
+// package status draws the conclusions.
 //
 // # Invariants
 //

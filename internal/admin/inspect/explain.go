@@ -17,7 +17,8 @@ import (
 	"github.com/dnsguard/dnsguard/resolver/search"
 )
 
-// explainTimeout bounds Explain, which may walk a long search list against an unresponsive upstream.
+// explainTimeout bounds Explain, which may walk a long search list against an unresponsive
+// upstream.
 const explainTimeout = 30 * time.Second
 
 // Explanation is the trace of one lookup.
@@ -46,8 +47,9 @@ const (
 var ErrNoUpstream = errors.New("no upstream is known yet")
 
 // Explain traces the lookup of a name and a record type, such as "AAAA". It uses the search list of
-// client, which [State.ParseClient] resolves, or else that of a pod in namespace. Both may be empty. Bad
-// arguments yield a [*ClientError] or a [*resolver.ArgumentError]; see also [ErrNoUpstream].
+// client, which [State.ParseClient] resolves, or else that of a pod in namespace. Both may be
+// empty. Bad arguments yield a [*ClientError] or a [*resolver.ArgumentError]; see also
+// [ErrNoUpstream].
 func (s *State) Explain(ctx context.Context, name, qtype, client, namespace string) (*Explanation, error) {
 	if client != "" && namespace != "" {
 		return nil, &resolver.ArgumentError{Problem: "client and namespace are mutually exclusive"}

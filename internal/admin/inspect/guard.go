@@ -162,8 +162,8 @@ func (in *Inspector) countFlows(s *status.Status, now *State, flows []ctguard.De
 func (in *Inspector) pinnedClients(now *State, flows []ctguard.Decision) (pinned []status.Pinned) {
 	for _, f := range flows {
 		client := f.Flow.Orig.Src.Addr()
-		// In a dry run, the entries of finished lookups remain too. They have seen a reply, but only
-		// an entry that is used again becomes assured.
+		// In a dry run, the entries of finished lookups remain too. They have seen a reply, but
+		// only an entry that is used again becomes assured.
 		inUse := f.Flow.Assured || !f.Flow.SeenReply
 		if f.Reason.Gone() && inUse && !f.Postponed && !now.isNode(client) {
 			pinned = append(pinned, status.Pinned{
@@ -197,8 +197,8 @@ func (in *Inspector) misrouted(flows []ctguard.Decision, probes []netip.AddrPort
 		}
 	}
 
-	// An endpoint that the watch has never listed may be new or long gone, and the guard cannot tell
-	// which if its probes are blocked. Count it as gone if it has not replied to any client.
+	// An endpoint that the watch has never listed may be new or long gone, and the guard cannot
+	// tell which if its probes are blocked. Count it as gone if it has not replied to any client.
 	replied := map[netip.AddrPort]bool{}
 	for _, f := range flows {
 		if endpoint := f.Flow.Reply.Src; f.Reason == ctguard.EndpointUnknown {

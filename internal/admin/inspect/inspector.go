@@ -28,8 +28,8 @@ import (
 const (
 	// flushTimeout is how long a shutdown waits for the query log's output.
 	flushTimeout = time.Second
-	// stallTimeout is how long a loop may make no progress. Each runs every 2 s. The longest step is
-	// a shutdown, for which Kubernetes allows 30 s by default.
+	// stallTimeout is how long a loop may make no progress. Each runs every 2 s. The longest step
+	// is a shutdown, for which Kubernetes allows 30 s by default.
 	stallTimeout = time.Minute
 	// keptEndpoints bounds the names of current and removed endpoints. The DNS autoscaler runs
 	// 625 replicas on 10,000 small nodes.
@@ -45,13 +45,14 @@ type Options struct {
 	Purges        *purgelog.Log
 	QueryLog      slog.Handler    // receives the records of log.queries
 	LoggedQueries config.QueryLog // the value of log.queries
-	// OnUnanswered is called, at most every [traffic.TickInterval], when bypassed queries got no response.
-	// The daemon relies on it to wake a resting conntrack guard, and to check for an outage.
+	// OnUnanswered is called, at most every [traffic.TickInterval], when bypassed queries got no
+	// response. The daemon relies on it to wake a resting conntrack guard, and to check for an
+	// outage.
 	OnUnanswered func()
 }
 
-// Inspector describes the running daemon. It is safe for concurrent use. A [State] must be published
-// first; only Observe may be called before [Inspector.Publish].
+// Inspector describes the running daemon. It is safe for concurrent use. A [State] must be
+// published first; only Observe may be called before [Inspector.Publish].
 type Inspector struct {
 	// Queries has the responses of the resolver and the datapath.
 	Queries *querylog.Log
@@ -91,7 +92,8 @@ func New(o Options) *Inspector {
 	return in
 }
 
-// Start samples the traffic, calls Options.OnUnanswered and writes the query log until stop is called.
+// Start samples the traffic, calls Options.OnUnanswered and writes the query log until stop is
+// called.
 func (in *Inspector) Start() (stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	var sampling sync.WaitGroup
@@ -115,7 +117,8 @@ func (in *Inspector) Start() (stop func()) {
 // State returns the latest published state, or nil if there is none yet.
 func (in *Inspector) State() *State { return in.state.Load() }
 
-// Publish replaces the state that is reported. It must be called every few seconds; see [Inspector.Live].
+// Publish replaces the state that is reported. It must be called every few seconds; see
+// [Inspector.Live].
 func (in *Inspector) Publish(s *State) {
 	in.published.Store(new(time.Now()))
 	old := in.state.Swap(s)

@@ -32,12 +32,12 @@ const (
 	probeTimeout  = 700 * time.Millisecond
 	// maxProbedPods keeps the cost of status --all from growing with nodes times DNS pods.
 	maxProbedPods = 8
-	// referencePods is how many of the probed pods are chosen as the most likely to respond. If they
-	// are silent too, the fault is probably on this node.
+	// referencePods is how many of the probed pods are chosen as the most likely to respond. If
+	// they are silent too, the fault is probably on this node.
 	referencePods = 2
-	// answeredCredit lowers the failure score of a pod that has answered before, so that a few lookups
-	// in flight do not rank it above one that never has. If it hangs later, its unreplied conntrack
-	// entries, which remain for 30 s, outweigh the credit.
+	// answeredCredit lowers the failure score of a pod that has answered before, so that a few
+	// lookups in flight do not rank it above one that never has. If it hangs later, its unreplied
+	// conntrack entries, which remain for 30 s, outweigh the credit.
 	answeredCredit = 5
 )
 
@@ -120,8 +120,9 @@ func scoreEndpoints(stats *ctguard.Stats, flows []ctguard.Decision) map[string]i
 	return scores
 }
 
-// samplePods selects maxProbedPods from a longer list: those with the highest failure scores, followed
-// by the referencePods with the lowest. Ties are broken at random, so that the nodes together cover all pods.
+// samplePods selects maxProbedPods from a longer list: those with the highest failure scores,
+// followed by the referencePods with the lowest. Ties are broken at random, so that the nodes
+// together cover all pods.
 func samplePods(pods []status.DNSPod, scores map[string]int) []status.DNSPod {
 	rand.Shuffle(len(pods), func(i, j int) { pods[i], pods[j] = pods[j], pods[i] })
 	slices.SortStableFunc(pods, func(a, b status.DNSPod) int {

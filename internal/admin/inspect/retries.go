@@ -39,8 +39,8 @@ func (w *retryWindow) recent(total status.Forwarded) status.Forwarded {
 	}
 }
 
-// detectReset restarts the window from zero on first use, and when the counters have decreased because
-// the forwarder was replaced.
+// detectReset restarts the window from zero on first use, and when the counters have decreased
+// because the forwarder was replaced.
 func (w *retryWindow) detectReset(total status.Forwarded) {
 	if len(w.totals) == 0 || total.Responses < w.totals[0].Responses || total.Retried < w.totals[0].Retried {
 		w.totals = []status.Forwarded{{}}

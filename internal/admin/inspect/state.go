@@ -82,8 +82,9 @@ func (e *ClientError) Error() string {
 		"give a local pod's address or NAMESPACE/NAME, or use kubectl dnsguard with --pod", e.Client)
 }
 
-// ParseClient resolves an address, or a pod's namespace/name, to a client on this node. A dual-stack
-// pod's name yields its IPv4 address, and empty text the zero address. The error is a [*ClientError].
+// ParseClient resolves an address, or a pod's namespace/name, to a client on this node. A
+// dual-stack pod's name yields its IPv4 address, and empty text the zero address. The error is a
+// [*ClientError].
 func (s *State) ParseClient(text string) (netip.Addr, error) {
 	if text == "" {
 		return netip.Addr{}, nil
@@ -103,9 +104,10 @@ func (s *State) ParseClient(text string) (netip.Addr, error) {
 	return client, &ClientError{Client: text, PodsWatched: s.Config.Kubernetes.WatchPods}
 }
 
-// SelectClients returns a predicate for --client. The full name of a local pod selects only that pod,
-// so that db-1 does not include db-10. An address selects all addresses of its pod. Other text is part
-// of a pod's name. The error is a [*ClientError], if text is a name although pods are not watched.
+// SelectClients returns a predicate for --client. The full name of a local pod selects only that
+// pod, so that db-1 does not include db-10. An address selects all addresses of its pod. Other text
+// is part of a pod's name. The error is a [*ClientError], if text is a name although pods are not
+// watched.
 func (s *State) SelectClients(text string) (func(client netip.Addr, pod string) bool, error) {
 	if addr, err := netip.ParseAddr(text); err == nil {
 		return s.selectAddr(addr), nil
@@ -120,8 +122,9 @@ func (s *State) SelectClients(text string) (func(client netip.Addr, pod string) 
 	return func(_ netip.Addr, pod string) bool { return strings.Contains(pod, text) }, nil
 }
 
-// selectAddr returns a predicate for an address and the other addresses of its pod. A dual-stack pod's
-// queries are all recorded under one of them. The predicate may outlive s, so it takes the client's pod.
+// selectAddr returns a predicate for an address and the other addresses of its pod. A dual-stack
+// pod's queries are all recorded under one of them. The predicate may outlive s, so it takes the
+// client's pod.
 func (s *State) selectAddr(addr netip.Addr) func(client netip.Addr, pod string) bool {
 	owner := s.Cluster.Clients[addr].Pod()
 	return func(client netip.Addr, pod string) bool {

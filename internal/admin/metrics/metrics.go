@@ -81,11 +81,12 @@ func desc(name, help string, labels ...string) *prometheus.Desc {
 	return prometheus.NewDesc("dnsguard_"+name, help, labels, nil)
 }
 
-// described holds the names of dnsguard's own metrics. It is complete once the package is initialized.
+// described holds the names of dnsguard's own metrics. It is complete once the package is
+// initialized.
 var described = map[string]bool{}
 
-// Exists reports whether the daemon has a metric with this name, ignoring a histogram's suffixes. A scrape
-// cannot tell, because it omits the metrics that have no series yet.
+// Exists reports whether the daemon has a metric with this name, ignoring a histogram's suffixes. A
+// scrape cannot tell, because it omits the metrics that have no series yet.
 func Exists(name string) bool {
 	if !strings.HasPrefix(name, "dnsguard_") {
 		return exportedByDefault(name)
@@ -401,7 +402,8 @@ func collectCache(ch chan<- prometheus.Metric, s cache.Stats) {
 	counter(ch, descEvictions, s.Evictions)
 }
 
-// expectedFailure is [expectedResponse] for the failures of forwarded queries. The other reasons are rare.
+// expectedFailure is [expectedResponse] for the failures of forwarded queries. The other reasons
+// are rare.
 func expectedFailure(r upstream.Reason) bool {
 	return r == upstream.Timeout || r == upstream.Network || r == upstream.Rcode
 }

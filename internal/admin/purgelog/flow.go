@@ -11,9 +11,9 @@ import (
 	"github.com/dnsguard/dnsguard/ctguard"
 )
 
-// While kube-proxy's rules are outdated, each query of a pod can create a stale flow, so the records of
-// single flows are rate limited. New flows have their own limit, so that they cannot hide the clients
-// that were pinned to the endpoint.
+// While kube-proxy's rules are outdated, each query of a pod can create a stale flow, so the
+// records of single flows are rate limited. New flows have their own limit, so that they cannot
+// hide the clients that were pinned to the endpoint.
 const (
 	existingFlowBurst = 5000 // a rollout's deletions on a busy node; about 1 MB of log
 	newFlowBurst      = 100

@@ -6,8 +6,8 @@ import (
 	"github.com/dnsguard/dnsguard/ctguard"
 )
 
-// RecordSweep logs a sweep at debug level. It needs no rate limit: whatever flows a pod creates, they
-// cause at most one sweep a second.
+// RecordSweep logs a sweep at debug level. It needs no rate limit: whatever flows a pod creates,
+// they cause at most one sweep a second.
 func (l *Log) RecordSweep(s ctguard.Sweep) {
 	attrs := []any{
 		"trigger", string(s.Trigger),

@@ -30,8 +30,8 @@ const (
 	backlog = 4096
 	// streamPoll is how often Follow reads the datapath's events.
 	streamPoll = 50 * time.Millisecond
-	// recordPoll is how often WriteRecords does. It runs for as long as the daemon, so it wakes less
-	// often. The datapath's buffer then limits it to 9,000 events a second.
+	// recordPoll is how often WriteRecords does. It runs for as long as the daemon, so it wakes
+	// less often. The datapath's buffer then limits it to 9,000 events a second.
 	recordPoll = 250 * time.Millisecond
 	// log.queries writes at most maxRecords a second, about 100 kB.
 	maxRecords = 500
@@ -48,7 +48,8 @@ type Config struct {
 	PodOf func(netip.Addr) string
 }
 
-// Log fans responses out to subscribers, and keeps the latest failures. It is safe for concurrent use.
+// Log fans responses out to subscribers, and keeps the latest failures. It is safe for concurrent
+// use.
 type Log struct {
 	config  Config
 	trace   atomic.Uint32 // the union of the subscribers' datapath.Trace
@@ -84,7 +85,8 @@ func newSubscriber(q *quota) *subscriber {
 	return &subscriber{entries: make(chan entry, backlog), quota: q}
 }
 
-// Add logs a response, and never waits for a subscriber. It does not retain r. The zero time means now.
+// Add logs a response, and never waits for a subscriber. It does not retain r. The zero time means
+// now.
 func (l *Log) Add(r *traffic.Response, at time.Time) {
 	if !r.Failed() && l.Trace() != datapath.TraceAll {
 		return

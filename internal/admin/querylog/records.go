@@ -28,8 +28,8 @@ func traceOf(queries config.QueryLog) datapath.Trace {
 // DroppedRecords returns how many selected responses have not been written since the start.
 func (l *Log) DroppedRecords() uint64 { return l.records.dropped.Load() }
 
-// WriteRecords writes to Config.Output until ctx ends and no record is left. It may block for as long
-// as the output does. It returns immediately if Config.Records selects nothing.
+// WriteRecords writes to Config.Output until ctx ends and no record is left. It may block for as
+// long as the output does. It returns immediately if Config.Records selects nothing.
 func (l *Log) WriteRecords(ctx context.Context) {
 	if traceOf(l.config.Records) == datapath.TraceNone {
 		return
@@ -75,8 +75,9 @@ func record(l status.Lookup, dropped uint64) slog.Record {
 	return r
 }
 
-// quota limits the records of each second. A client gets no more than remain unused, so n concurrent
-// floods leave 1/(n+1) of the records to other clients (the dynamic threshold of Choudhury and Hahne).
+// quota limits the records of each second. A client gets no more than remain unused, so n
+// concurrent floods leave 1/(n+1) of the records to other clients (the dynamic threshold of
+// Choudhury and Hahne).
 type quota struct {
 	start   time.Time
 	total   int

@@ -19,11 +19,13 @@ const (
 	slowAll    = 0.2
 	// minWaiting unreplied conntrack entries confirm that a pod ignores clients as well as probes.
 	minWaiting = 2
-	// If mostPodsPercent of the probed pods respond, silent pods do not explain a silent Service: they
-	// get all five of its probes less than once in 1,000 times. For one of two pods it is once in 32.
+	// If mostPodsPercent of the probed pods respond, silent pods do not explain a silent Service:
+	// they get all five of its probes less than once in 1,000 times. For one of two pods it is once
+	// in 32.
 	mostPodsPercent = 75
-	// A workload's failures and slow responses are reported from minFailures a minute, which is more
-	// than one lookup (A and AAAA). It is degraded if they reach degradedPercent of its queries.
+	// A workload's failures and slow responses are reported from minFailures a minute, which is
+	// more than one lookup (A and AAAA). It is degraded if they reach degradedPercent of its
+	// queries.
 	minFailures     = 3
 	degradedPercent = 1
 	// Failures in manyDomains unrelated domains point to the forwarder rather than the domains.
@@ -39,7 +41,8 @@ const (
 	unsynced  = "unsynced"
 )
 
-// findings collects a diagnosis. Within a severity, findings are shown in the order in which they were added.
+// findings collects a diagnosis. Within a severity, findings are shown in the order in which they
+// were added.
 type findings []finding.Finding
 
 func (f *findings) add(k finding.Kind, format string, args ...any) {
@@ -208,11 +211,12 @@ func (s *Status) probedPods() string {
 	return fmt.Sprintf("%d sampled DNS pods (of %d)", len(s.DNSPods), len(s.DNSPods)+s.Unprobed)
 }
 
-// podsMayBeServed reports whether lost probes to the Service are insufficient evidence of an outage.
+// podsMayBeServed reports whether lost probes to the Service are insufficient evidence of an
+// outage.
 func (s *Status) podsMayBeServed() bool {
 	if s.EBPFDataplane != "" {
-		// The node's path to the Service is not that of its pods. It is an outage only if every DNS pod
-		// has answered the node before, and none does now.
+		// The node's path to the Service is not that of its pods. It is an outage only if every DNS
+		// pod has answered the node before, and none does now.
 		return slices.ContainsFunc(s.DNSPods, func(p DNSPod) bool { return p.Answers > 0 || !p.Answered })
 	}
 
@@ -238,7 +242,8 @@ func (f *findings) dnsPods(s *Status) {
 	anyResponds := !math.IsInf(fastest, 1)
 
 	for _, p := range s.DNSPods {
-		// Under an eBPF dataplane replies can bypass conntrack, so an unreplied entry means nothing.
+		// Under an eBPF dataplane replies can bypass conntrack, so an unreplied entry means
+		// nothing.
 		ignoresClients := p.Waiting >= minWaiting && s.EBPFDataplane == ""
 		shouldRespond := p.Answered || ignoresClients
 		switch {
@@ -249,7 +254,8 @@ func (f *findings) dnsPods(s *Status) {
 			f.add(finding.DNSPodsUnreachable.As(finding.Notice).About(p.Name),
 				"This node has never reached DNS pod %s, but its pods may: %s", short(p.Name), compareNodes)
 		case p.Rcode == "SERVFAIL" && !anyGood:
-			// If the configured cluster domain is wrong, CoreDNS forwards the probes, which can fail as well.
+			// If the configured cluster domain is wrong, CoreDNS forwards the probes, which can
+			// fail as well.
 			f.add(finding.DNSPodUnhealthy.About(p.Name),
 				"DNS pod %s returned SERVFAIL for the SOA of %s, which no probed pod resolves: "+
 					"check that this is the cluster domain, then %s",
@@ -295,8 +301,9 @@ func (f *findings) staleFlows(s *Status) {
 		listNames(clients), listPods(endpoints), detail)
 }
 
-// advisor decides which advice is appended to a finding about a workload. Advice about the workload's
-// policies or names would mislead if the fault is on the path to CoreDNS. The zero value gives no advice.
+// advisor decides which advice is appended to a finding about a workload. Advice about the
+// workload's policies or names would mislead if the fault is on the path to CoreDNS. The zero value
+// gives no advice.
 type advisor struct {
 	pathWorks bool   // the Service answered all probes, and only denied workloads lose queries
 	loss      string // the advice to check for packet loss, if retransmissions suggest it
@@ -320,8 +327,8 @@ func (s *Status) advisor(pathBroken bool) (a advisor) {
 	return a
 }
 
-// onAccess returns the advice for a workload that gets no response at all. Occasional packet loss does
-// not explain that, so the given advice takes precedence.
+// onAccess returns the advice for a workload that gets no response at all. Occasional packet loss
+// does not explain that, so the given advice takes precedence.
 func (a advisor) onAccess(advice string) string {
 	if a.pathWorks {
 		return "; " + advice
@@ -329,7 +336,8 @@ func (a advisor) onAccess(advice string) string {
 	return a.loss
 }
 
-// onNames returns the advice for failed or slow names. Packet loss does explain those, and takes precedence.
+// onNames returns the advice for failed or slow names. Packet loss does explain those, and takes
+// precedence.
 func (a advisor) onNames(advice string) string {
 	if a.loss != "" {
 		return a.loss
@@ -393,7 +401,8 @@ func (f *findings) pastFailures(w *Workload) {
 	report(finding.WorkloadSlow, w.Slow(), "got slow responses")
 }
 
-// staleAnswers reports the stale answers of all workloads together, since their cause is the upstream.
+// staleAnswers reports the stale answers of all workloads together, since their cause is the
+// upstream.
 func (f *findings) staleAnswers(s *Status) {
 	var total uint64
 	var workloads []string

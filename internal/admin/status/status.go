@@ -32,11 +32,13 @@ type Status struct {
 	DryRun        bool   `json:"guardDryRun"`
 	// AllDown means that every upstream fails its health check.
 	AllDown bool `json:"allUpstreamsDown"`
-	// ServiceHolder is the interface on which another DNS cache has the ClusterIP, and so gets its probes.
+	// ServiceHolder is the interface on which another DNS cache has the ClusterIP, and so gets its
+	// probes.
 	ServiceHolder string `json:"dnsServiceHolder,omitempty"`
 	// Recovered lists the IDs of the workloads whose failed and slow queries are in the past.
 	Recovered []string `json:"-"`
-	// SilentPods is the number of pods whose queries should be seen, if none was in the last minute.
+	// SilentPods is the number of pods whose queries should be seen, if none was in the last
+	// minute.
 	SilentPods int `json:"silentPods,omitempty"`
 
 	Service   *DNSPod    `json:"dnsService,omitempty"`      // the ClusterIP; nil if the endpoints are unknown

@@ -13,7 +13,8 @@ import (
 	"github.com/dnsguard/dnsguard/internal/util/histogram"
 )
 
-// These limits keep the cause on the screen when every workload is affected. The JSON has everything.
+// These limits keep the cause on the screen when every workload is affected. The JSON has
+// everything.
 const (
 	maxFindings     = 12
 	maxWorkloadRows = 10
@@ -142,7 +143,8 @@ func duration(s float64) string {
 	return d.Round(time.Millisecond).String()
 }
 
-// quantile formats the bound of a histogram's bucket. The last bound also stands for all longer times.
+// quantile formats the bound of a histogram's bucket. The last bound also stands for all longer
+// times.
 func quantile(s float64) string {
 	bounds := histogram.Bounds()
 	switch last := len(bounds) - 1; {

@@ -88,8 +88,8 @@ func (c *Counts) Errors() uint64 {
 // Hits returns the number of responses from a fresh cache entry.
 func (c *Counts) Hits() uint64 { return c.Sources[Kernel] + c.Sources[Cache] }
 
-// SearchSteps returns the queries that were wasted on search lists: NXDOMAIN responses for a name in
-// a search domain. It is extrapolated where the datapath samples names.
+// SearchSteps returns the queries that were wasted on search lists: NXDOMAIN responses for a name
+// in a search domain. It is extrapolated where the datapath samples names.
 func (c *Counts) SearchSteps() uint64 {
 	nxdomain := float64(c.Rcodes[dns.RcodeNameError])
 	estimate := nxdomain * float64(c.steps) / float64(max(1, c.named))

@@ -50,7 +50,8 @@ func (r *Recorder) Update(counters map[datapath.Key]datapath.Counters, clients C
 			continue
 		}
 
-		// An untimed response is taken to answer the oldest untimed query that is waiting, if there is one.
+		// An untimed response is taken to answer the oldest untimed query that is waiting, if there
+		// is one.
 		responses := now.Loss.UntimedResponses - k.last.Loss.UntimedResponses
 		k.settled = min(k.settled+responses, now.Loss.UntimedQueries)
 
@@ -90,8 +91,8 @@ func (r *Recorder) countBypassResponses(a *account, last, now *datapath.Counters
 	}
 }
 
-// countUnanswered counts the losses since the last tick: the timers that have expired, and the untimed
-// queries that have been waiting for 6 s.
+// countUnanswered counts the losses since the last tick: the timers that have expired, and the
+// untimed queries that have been waiting for 6 s.
 func (r *Recorder) countUnanswered() (found bool) {
 	for key, k := range r.kernel {
 		copy(k.untimed[:], k.untimed[1:])
@@ -119,7 +120,8 @@ func raise(n *uint64, floor uint64) uint64 {
 	return increase
 }
 
-// wasReset reports whether any counter has decreased, which means that the client's entry was recreated.
+// wasReset reports whether any counter has decreased, which means that the client's entry was
+// recreated.
 func wasReset(old, now *datapath.Counters) bool {
 	for rcode, n := range now.BypassResponses {
 		if n < old.BypassResponses[rcode] {

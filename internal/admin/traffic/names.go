@@ -75,8 +75,8 @@ func (n *names) observe(r *Response, search [][]byte, c *Cluster) (notFound bool
 	return n.noteMissing(name, search, c)
 }
 
-// noteResolved records that a search has ended at name, so that its earlier steps are not reported as
-// missing. Any of the search domains may have been appended, or none.
+// noteResolved records that a search has ended at name, so that its earlier steps are not reported
+// as missing. Any of the search domains may have been appended, or none.
 func (n *names) noteResolved(name []byte, search [][]byte) {
 	n.missing.resolve(trimRoot(name))
 	for _, domain := range search {
@@ -84,8 +84,8 @@ func (n *names) noteResolved(name []byte, search [][]byte) {
 	}
 }
 
-// noteMissing records an NXDOMAIN, and reports whether it probably ends a lookup. It ignores the steps
-// of a search, except those that have the form of a Service's name.
+// noteMissing records an NXDOMAIN, and reports whether it probably ends a lookup. It ignores the
+// steps of a search, except those that have the form of a Service's name.
 func (n *names) noteMissing(name []byte, search [][]byte, c *Cluster) (notFound bool) {
 	whole := trimRoot(name)
 	base := whole // without the longest matching search domain
@@ -131,7 +131,8 @@ func (c *Cluster) inSearchDomain(name []byte, search [][]byte) bool {
 	return slices.ContainsFunc(search, below)
 }
 
-// isService reports whether name is <service>.<namespace>.svc.<cluster domain> for an existing namespace.
+// isService reports whether name is <service>.<namespace>.svc.<cluster domain> for an existing
+// namespace.
 func (c *Cluster) isService(name []byte) bool {
 	_, rest := cutLabel(name)
 	if len(rest) == 0 {

@@ -16,8 +16,9 @@ import (
 )
 
 const (
-	// TickInterval is how often [Recorder.Tick] must be called. Ticks find the lost queries that wake a
-	// resting conntrack guard, so this is part of the delay in docs/reference/guard.md#limits.
+	// TickInterval is how often [Recorder.Tick] must be called. Ticks find the lost queries that
+	// wake a resting conntrack guard, so this is part of the delay in
+	// docs/reference/guard.md#limits.
 	TickInterval = 2 * time.Second
 	// Window is the period that [Recorder.Recent] covers. It advances in steps of Window/slots.
 	Window = time.Minute
@@ -29,10 +30,11 @@ const (
 	// known as pods separately, so that spoofed addresses cannot displace workloads.
 	maxWorkloads = 256
 	maxAddresses = 64
-	// podDelay is how long the counts of an unknown address wait for its Pod object. kubelet reports
-	// a pod's address only after its containers have started.
+	// podDelay is how long the counts of an unknown address wait for its Pod object. kubelet
+	// reports a pod's address only after its containers have started.
 	podDelay = 10 * time.Second
-	// retention is how long a workload is kept after its last pod, so that its final counts are scraped.
+	// retention is how long a workload is kept after its last pod, so that its final counts are
+	// scraped.
 	retention = 5 * time.Minute
 )
 
@@ -96,7 +98,8 @@ func NewRecorder() *Recorder {
 	}
 }
 
-// SetCluster replaces the known clients. Queries that a new pod has already sent move to its workload.
+// SetCluster replaces the known clients. Queries that a new pod has already sent move to its
+// workload.
 func (r *Recorder) SetCluster(c Cluster) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -221,14 +224,16 @@ func (r *Recorder) flush() {
 	}
 }
 
-// Tick advances the window, expires accounts, and reports whether more queries have gone unanswered.
+// Tick advances the window, expires accounts, and reports whether more queries have gone
+// unanswered.
 func (r *Recorder) Tick() (unanswered bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	unanswered = r.countUnanswered()
 	r.flush()
 
-	// An address must not become a metric label, so its totals go to Other if no pod turns out to have it.
+	// An address must not become a metric label, so its totals go to Other if no pod turns out to
+	// have it.
 	for _, a := range r.addresses {
 		if time.Since(a.created) > podDelay {
 			r.other.total.add(&a.total)
@@ -300,8 +305,9 @@ type Activity struct {
 // countDelay is the longest time from a query until its loss is counted, with a margin of one tick.
 const countDelay = 5 * TickInterval
 
-// Recovered returns the workloads whose failed and slow queries are in the past: they belong to an outage that
-// ended at outageEnd, which may be zero, or the workload has since kept querying without another loss.
+// Recovered returns the workloads whose failed and slow queries are in the past: they belong to an
+// outage that ended at outageEnd, which may be zero, or the workload has since kept querying
+// without another loss.
 func (r *Recorder) Recovered(outageEnd time.Time) (recovered []Workload) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -338,8 +344,8 @@ func (r *Recorder) Recent() (all []Activity) {
 	return all
 }
 
-// unexplainedNXDomain estimates [Activity.Unexplained]. Each response with another rcode may have ended
-// a search, and so explains one NXDOMAIN per search domain.
+// unexplainedNXDomain estimates [Activity.Unexplained]. Each response with another rcode may have
+// ended a search, and so explains one NXDOMAIN per search domain.
 func unexplainedNXDomain(c *Counts, searchDomains int) uint64 {
 	nxdomain := c.Rcodes[dns.RcodeNameError]
 	others := c.Responses() - nxdomain

@@ -83,8 +83,9 @@ func (t *Table) findOrAdd(origin datapath.Origin) *client {
 	return c
 }
 
-// evictable returns an idle client, or nil. Denials are kept. Otherwise a denied pod could cycle through
-// source addresses to hide its verdict, and cause a full series of pod probes and node probes for each.
+// evictable returns an idle client, or nil. Denials are kept. Otherwise a denied pod could cycle
+// through source addresses to hide its verdict, and cause a full series of pod probes and node
+// probes for each.
 func (v *veth) evictable() *client {
 	for _, c := range v.clients {
 		if c.verdict.bypassed() || len(c.held) > 0 {
@@ -109,7 +110,8 @@ func (t *Table) remove(c *client) {
 	delete(c.veth.clients, c.Key)
 }
 
-// bypassedSince reports whether v has a denied or proxied client that became so after the given time.
+// bypassedSince reports whether v has a denied or proxied client that became so after the given
+// time.
 func (v *veth) bypassedSince(since time.Time) bool {
 	for _, c := range v.clients {
 		if c.verdict.bypassed() && c.bypassedAt.After(since) {

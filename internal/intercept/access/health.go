@@ -12,8 +12,8 @@ import (
 	"github.com/dnsguard/dnsguard/internal/util/probe"
 )
 
-// This file is the interface to package health: what the Table needs from it, and the pod probes that it
-// provides in return.
+// This file is the interface to package health: what the Table needs from it, and the pod probes
+// that it provides in return.
 
 // Health is the part of [health.Monitor] that tells a policy from an outage. The Table may call it
 // while holding its lock, so no method may wait for [Table.Probe].
@@ -32,7 +32,8 @@ var _ health.Pods = (*Table)(nil)
 // outage reports whether the health monitor has confirmed an outage in the client's IP family.
 func (t *Table) outage(c *client) bool { return t.config.Health.StateFor(c.Server) == health.Outage }
 
-// Probe implements [health.Pods]. The reply grants a lease like any other, but a lost probe changes no verdict.
+// Probe implements [health.Pods]. The reply grants a lease like any other, but a lost probe changes
+// no verdict.
 func (t *Table) Probe(ctx context.Context) (answered bool) {
 	query := probe.NewQuery(t.config.ClusterDomain)
 	id := dnswire.ID(query)
@@ -61,7 +62,8 @@ func (t *Table) Probe(ctx context.Context) (answered bool) {
 	return answered
 }
 
-// representative returns the client whose probe is most likely to be answered, or nil. It requires t.mu.
+// representative returns the client whose probe is most likely to be answered, or nil. It requires
+// t.mu.
 func (t *Table) representative() *client {
 	if !t.config.CheckAccess {
 		return nil
@@ -78,8 +80,8 @@ func (t *Table) representative() *client {
 	return best
 }
 
-// likelierAnswered compares two unknown or allowed clients. Those with the same verdict take turns while
-// probes are lost, because a new policy may deny some.
+// likelierAnswered compares two unknown or allowed clients. Those with the same verdict take turns
+// while probes are lost, because a new policy may deny some.
 func (c *client) likelierAnswered(other *client) bool {
 	if c.verdict != other.verdict {
 		return c.verdict == Allowed

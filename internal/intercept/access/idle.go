@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// In an outage a client is treated according to its last verdict. The probes in this file keep that verdict
-// current for clients that send no queries.
+// In an outage a client is treated according to its last verdict. The probes in this file keep that
+// verdict current for clients that send no queries.
 
 const (
 	// idleInterval is the longest time between the probes of an allowed client. It is less than
@@ -24,8 +24,8 @@ func (c *client) nextIdleProbe() (due time.Time, ok bool) {
 		return c.lastReply.Add(idleInterval - rand.N(idleInterval/4)), true
 	}
 	if c.verdict == Denied {
-		// The network plugin may only have been late in admitting the pod. Further checks wait for a query,
-		// because policy engines log the packets that they drop.
+		// The network plugin may only have been late in admitting the pod. Further checks wait for
+		// a query, because policy engines log the packets that they drop.
 		for _, age := range []time.Duration{idleRetry, idleInterval} {
 			if due := c.bypassedAt.Add(age); due.After(c.lastRound) {
 				return due, true

@@ -30,8 +30,8 @@ func (t *Table) conclude(ctx context.Context, c *client, o observation, why Evid
 	release(held, act)
 }
 
-// apply decides on the result of probes, and records the decision in c and in the datapath. It is the
-// only place where a verdict changes, and requires t.mu.
+// apply decides on the result of probes, and records the decision in c and in the datapath. It is
+// the only place where a verdict changes, and requires t.mu.
 func (t *Table) apply(c *client, o observation) Action {
 	verdict, act := decide(t.withState(c, o))
 	switch {
@@ -57,15 +57,16 @@ func (t *Table) apply(c *client, o observation) Action {
 	return act
 }
 
-// bypass ends the client's lease, and has the kernel bypass it for d. After that its next query reaches
-// the daemon and starts a round of probes. It requires t.mu.
+// bypass ends the client's lease, and has the kernel bypass it for d. After that its next query
+// reaches the daemon and starts a round of probes. It requires t.mu.
 func (t *Table) bypass(c *client, why datapath.Reason, d time.Duration) {
 	c.endLease()
 	err := t.config.Datapath.SetBypass(c.Key, why, d)
 	t.reportResult(c, OpSetBypass, err)
 }
 
-// withState completes o, the result of probes, with the state of the client and the table. It requires t.mu.
+// withState completes o, the result of probes, with the state of the client and the table. It
+// requires t.mu.
 func (t *Table) withState(c *client, o observation) observation {
 	leaseEnd := time.Now().Add(shortLease)
 	o.last = c.verdict
@@ -103,8 +104,8 @@ func (t *Table) grant(c *client, d time.Duration) {
 	c.renewal = time.AfterFunc(renewAfter(d), func() { t.renew(c, expires, d) })
 }
 
-// renew extends a lease that is in use, given its expiry and length. A client that is idle now waits one
-// round trip on its next query instead.
+// renew extends a lease that is in use, given its expiry and length. A client that is idle now
+// waits one round trip on its next query instead.
 func (t *Table) renew(c *client, expires time.Time, length time.Duration) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -2,13 +2,14 @@
 
 package access
 
-// Observer is told what a [Table] decides. Its methods run under the Table's lock, which queries need too,
-// so they must neither block nor call the Table. No call is per query, but a pod can cause many by changing
-// its source address, so any rate limit has to be per veth.
+// Observer is told what a [Table] decides. Its methods run under the Table's lock, which queries
+// need too, so they must neither block nor call the Table. No call is per query, but a pod can
+// cause many by changing its source address, so any rate limit has to be per veth.
 type Observer interface {
 	// VerdictChanged is called with the client's new verdict.
 	VerdictChanged(c Client, from Verdict, why Evidence)
-	// DatapathFailed is called when an operation fails for a client, and not again until it has succeeded.
+	// DatapathFailed is called when an operation fails for a client, and not again until it has
+	// succeeded.
 	DatapathFailed(c Client, op Operation, err error)
 }
 
@@ -27,7 +28,8 @@ const (
 // Evidence is what a verdict is based on.
 type Evidence struct {
 	Cause Cause
-	// PodProbes is the number sent since the previous reply for CauseReply, and in the series for CauseLoss.
+	// PodProbes is the number sent since the previous reply for CauseReply, and in the series for
+	// CauseLoss.
 	PodProbes int
 	// The node probes that were answered during and after the series, for CauseLoss.
 	NodeAnswered      int

@@ -31,12 +31,13 @@ const (
 	proxied // see [datapath.Handler]
 )
 
-// minNodeAnswers is how many node probes must be answered to show that a pod did not lose its series by
-// chance. Fewer get through an overloaded CoreDNS or a full conntrack table. It is the most
-// that the 11 node probes of a series normally reach with one of two endpoints dead.
+// minNodeAnswers is how many node probes must be answered to show that a pod did not lose its
+// series by chance. Fewer get through an overloaded CoreDNS or a full conntrack table. It is the
+// most that the 11 node probes of a series normally reach with one of two endpoints dead.
 const minNodeAnswers = 5
 
-// seriesEvidence describes the node probes around a series in which all of a client's probes were lost.
+// seriesEvidence describes the node probes around a series in which all of a client's probes were
+// lost.
 type seriesEvidence struct {
 	// The answered node probes, by when they were sent.
 	atStart int
@@ -49,9 +50,9 @@ type seriesEvidence struct {
 	strict         bool // see Settings
 }
 
-// judgeSeries returns the outcome of the node probes. They are answered if kube-dns worked throughout the
-// series, so that only a policy explains the client's losses. That takes an answer at each end: otherwise
-// an outage may have ended or begun during the series.
+// judgeSeries returns the outcome of the node probes. They are answered if kube-dns worked
+// throughout the series, so that only a policy explains the client's losses. That takes an answer
+// at each end: otherwise an outage may have ended or begun during the series.
 //
 // Heavy loss counts as an outage unless strict is set, because a bypassed query would be lost too.
 func judgeSeries(e seriesEvidence) outcome {
@@ -86,8 +87,8 @@ const (
 	strictForwardLimit = 5 * time.Minute
 )
 
-// observation is everything that an access decision depends on. Its durations run until the end of a
-// shortLease granted now, so that no lease outlasts the limit on forwarding.
+// observation is everything that an access decision depends on. Its durations run until the end of
+// a shortLease granted now, so that no lease outlasts the limit on forwarding.
 type observation struct {
 	probes     outcome // sent as the client
 	nodeProbes outcome // sent by the node; lost throughout an outage
@@ -104,8 +105,8 @@ type observation struct {
 	strict        bool
 }
 
-// decide is the access policy. It returns a client's verdict and the action for its queries. The first
-// case that applies decides.
+// decide is the access policy. It returns a client's verdict and the action for its queries. The
+// first case that applies decides.
 func decide(o observation) (Verdict, Action) {
 	switch {
 	case o.probes == answered:
@@ -125,8 +126,9 @@ func decide(o observation) (Verdict, Action) {
 	}
 }
 
-// decideUnprobed returns the action for an unknown or allowed client while the node probes are lost.
-// That includes the time before the health monitor confirms an outage, which only unknown clients require.
+// decideUnprobed returns the action for an unknown or allowed client while the node probes are
+// lost. That includes the time before the health monitor confirms an outage, which only unknown
+// clients require.
 func decideUnprobed(o observation) Action {
 	switch {
 	case o.podDenied: // or the pod could evade its denial with another address
@@ -142,8 +144,8 @@ func decideUnprobed(o observation) Action {
 	}
 }
 
-// mayForward reports whether the client is within its limit on forwarding. Unless strict is set, the limit
-// starts anew whenever kube-dns has no endpoint, because a pod cannot fake that.
+// mayForward reports whether the client is within its limit on forwarding. Unless strict is set,
+// the limit starts anew whenever kube-dns has no endpoint, because a pod cannot fake that.
 func (o observation) mayForward() bool {
 	if o.strict {
 		return o.sinceReply <= strictForwardLimit
@@ -151,8 +153,8 @@ func (o observation) mayForward() bool {
 	return min(o.sinceReply, o.sinceNoEndpoints) <= forwardLimit
 }
 
-// leaseLength returns the lease for a client whose action is Serve. It gets the configured one only if a
-// probe has just been answered, and its first lease has run its course.
+// leaseLength returns the lease for a client whose action is Serve. It gets the configured one only
+// if a probe has just been answered, and its first lease has run its course.
 func leaseLength(configured time.Duration, probes outcome, sinceFirstReply time.Duration) time.Duration {
 	if probes == answered && sinceFirstReply >= renewAfter(shortLease) {
 		return configured

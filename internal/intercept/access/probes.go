@@ -15,13 +15,16 @@ import (
 )
 
 const (
-	// seriesLength is how many pod probes in a row must be lost for a denial. Queries are held for that
-	// long, and a series must fit in the last second of a lease; see renewAfter. If 30 % of all probes go
-	// unanswered, an allowed client loses one series in two million, and is then denied until its next reply.
+	// seriesLength is how many pod probes in a row must be lost for a denial. Queries are held for
+	// that long, and a series must fit in the last second of a lease; see renewAfter. If 30 % of
+	// all probes go unanswered, an allowed client loses one series in two million, and is then
+	// denied until its next reply.
 	seriesLength = health.SeriesLength
-	// briefProbes are sent for a denied or proxied client, for which no reply from kube-dns is expected.
+	// briefProbes are sent for a denied or proxied client, for which no reply from kube-dns is
+	// expected.
 	briefProbes = 3
-	// edgeNodeProbes is how many node probes count as the start of a series, and how many follow its end.
+	// edgeNodeProbes is how many node probes count as the start of a series, and how many follow
+	// its end.
 	edgeNodeProbes = 3
 	// maxSeries bounds how often an inconclusive series is repeated without a new query.
 	maxSeries = 3
@@ -43,8 +46,8 @@ const (
 	briefRound                  // only briefProbes, which can lift a denial but not confirm it
 )
 
-// ProbeReply handles the reply to a probe, which may arrive after its round has ended. Any rcode but
-// REFUSED grants a lease.
+// ProbeReply handles the reply to a probe, which may arrive after its round has ended. Any rcode
+// but REFUSED grants a lease.
 func (t *Table) ProbeReply(key datapath.Key, msg []byte) {
 	if dnswire.Rcode(msg) == dnswire.RcodeRefused {
 		return
@@ -77,8 +80,9 @@ func (c *client) recordReply(id uint16) {
 	}
 }
 
-// ProxiedReply handles a reply that does not prove access to kube-dns. The client is bypassed, because a
-// DNS proxy has to see all of its queries. The reply says nothing about the health of kube-dns.
+// ProxiedReply handles a reply that does not prove access to kube-dns. The client is bypassed,
+// because a DNS proxy has to see all of its queries. The reply says nothing about the health of
+// kube-dns.
 func (t *Table) ProxiedReply(key datapath.Key) {
 	t.mu.Lock()
 	c := t.find(key)
@@ -180,7 +184,8 @@ type series struct {
 	ended      time.Time
 }
 
-// sendSeries sends one series of pod probes, with node probes alongside. A reply cancels it through ctx.
+// sendSeries sends one series of pod probes, with node probes alongside. A reply cancels it through
+// ctx.
 func (t *Table) sendSeries(ctx context.Context, c *client) (s series, allLost bool) {
 	s.began = time.Now()
 	for i := range seriesLength {
@@ -199,10 +204,12 @@ func (t *Table) sendSeries(ctx context.Context, c *client) (s series, allLost bo
 	return s, true
 }
 
-// concludeSeries decides on a client whose series was lost, and returns the outcome of the node probes.
+// concludeSeries decides on a client whose series was lost, and returns the outcome of the node
+// probes.
 //
-// It decides at once, to release the held queries. But the client is denied only if a later node probe is
-// answered, since kube-dns may just have gone down. So it keeps deciding for up to the length of a series.
+// It decides at once, to release the held queries. But the client is denied only if a later node
+// probe is answered, since kube-dns may just have gone down. So it keeps deciding for up to the
+// length of a series.
 func (t *Table) concludeSeries(ctx context.Context, c *client, s series, kind roundKind) outcome {
 	for waited := 0; ; waited++ {
 		evidence := t.collectSeries(c.Server, s)

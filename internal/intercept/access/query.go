@@ -8,15 +8,16 @@ import (
 	"github.com/dnsguard/dnsguard/datapath"
 )
 
-// Leased reports whether the client has a lease, and so the action Serve. It is the fast path of Check.
+// Leased reports whether the client has a lease, and so the action Serve. It is the fast path of
+// Check.
 func (t *Table) Leased(key datapath.Key) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.find(key).useLease()
 }
 
-// Check calls done once with the action for a query. It does not block. If the query has to wait for
-// a probe, done is called from another goroutine within 600 ms.
+// Check calls done once with the action for a query. It does not block. If the query has to wait
+// for a probe, done is called from another goroutine within 600 ms.
 func (t *Table) Check(origin datapath.Origin, done func(Action)) {
 	t.mu.Lock()
 	act := t.decideQuery(t.findOrAdd(origin), done)
@@ -38,8 +39,8 @@ func (t *Table) Admit(key datapath.Key) Action {
 	return act
 }
 
-// decideQuery returns the action for one query of c, which may be nil. If that is hold, done will be
-// called later. It requires t.mu.
+// decideQuery returns the action for one query of c, which may be nil. If that is hold, done will
+// be called later. It requires t.mu.
 func (t *Table) decideQuery(c *client, done func(Action)) Action {
 	leased := c.useLease()
 	switch {
@@ -96,12 +97,12 @@ func (t *Table) BypassReason(key datapath.Key) datapath.Reason {
 	}
 }
 
-// Recheck finds out whether a client that got ServeCached may be served after all. It is for a cache miss
-// over TCP, which cannot be reinjected: the health monitor notices a recovery up to 1.3 s late, and the
-// query must not fail because of that.
+// Recheck finds out whether a client that got ServeCached may be served after all. It is for a
+// cache miss over TCP, which cannot be reinjected: the health monitor notices a recovery up to
+// 1.3 s late, and the query must not fail because of that.
 //
-// Recheck does not block. It calls done once: with true as soon as the client has a lease, and with false
-// if probes sent after this call were lost, or if the query cannot wait.
+// Recheck does not block. It calls done once: with true as soon as the client has a lease, and with
+// false if probes sent after this call were lost, or if the query cannot wait.
 func (t *Table) Recheck(key datapath.Key, done func(allowed bool)) {
 	t.mu.Lock()
 	c := t.find(key)
@@ -153,8 +154,8 @@ func (r recheck) resume(act Action) {
 	case probedSince:
 		r.done(false)
 	default:
-		// The query arrived after the last probe of a series, and kube-dns may have recovered in between.
-		// It waits for the next series.
+		// The query arrived after the last probe of a series, and kube-dns may have recovered in
+		// between. It waits for the next series.
 		r.table.Recheck(r.client.Key, r.done)
 	}
 }

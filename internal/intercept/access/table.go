@@ -37,8 +37,8 @@ type Config struct {
 	CheckAccess bool
 	// ClusterDomain is in wire format. Probes query its SOA record.
 	ClusterDomain []byte
-	// Intercepted reports whether a client's queries would now be intercepted. Other clients are not probed
-	// while they are idle. It must not call the Table.
+	// Intercepted reports whether a client's queries would now be intercepted. Other clients are
+	// not probed while they are idle. It must not call the Table.
 	Intercepted func(datapath.Key) bool
 	// Revoked is called with the pod of an allowed client that lost its access or was removed.
 	Revoked func(pod netip.Addr)
@@ -54,7 +54,8 @@ type Settings struct {
 	// bypassed while it is probed.
 	BypassUnknown bool
 	// Strict limits what is served in an outage: unknown clients are bypassed, and nothing is
-	// forwarded for a client later than 5 minutes after its last answered probe. Heavy loss is not an outage.
+	// forwarded for a client later than 5 minutes after its last answered probe. Heavy loss is not
+	// an outage.
 	Strict bool
 }
 
@@ -123,8 +124,8 @@ func (t *Table) Update(s Settings) {
 	}
 }
 
-// SetNoEndpoints says whether a current watch shows that the DNS Service has no serving endpoint. An
-// outage is then known to be real, so forwardLimit counts only from when that was last true.
+// SetNoEndpoints says whether a current watch shows that the DNS Service has no serving endpoint.
+// An outage is then known to be real, so forwardLimit counts only from when that was last true.
 func (t *Table) SetNoEndpoints(none bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

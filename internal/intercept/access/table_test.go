@@ -239,7 +239,8 @@ func TestOutageIsNeverADenial(t *testing.T) {
 					if begins { // the pod is unlucky until then
 						return at > offset || from != nodeIP
 					}
-					// It ends after the early node probes, and the pod is unlucky for the rest of the series.
+					// It ends after the early node probes, and the pod is unlucky for the rest of
+					// the series.
 					return at < offset+edgeNodeProbes*health.ProbeInterval || from != nodeIP && at < seriesTime
 				}))
 				<-f.send(podA)
@@ -265,7 +266,8 @@ func TestRevocationWhileCutOff(t *testing.T) {
 }
 
 // lossy drops a share of the probes. Each source has a fixed sequence of losses, because pods share
-// the node probes: a lucky run of them denies several pods, which stay denied until the outage ends.
+// the node probes: a lucky run of them denies several pods, which stay denied until the outage
+// ends.
 func lossy(percent int) network {
 	losses := map[netip.Addr]*rand.Rand{}
 	return dropIf(func(from netip.Addr) bool {
@@ -561,7 +563,8 @@ func TestUpdate(t *testing.T) {
 	})
 }
 
-// A bridge changes its MAC address with its ports. Probes to the old one would be lost, and deny the pod.
+// A bridge changes its MAC address with its ports. Probes to the old one would be lost, and deny
+// the pod.
 func TestProbesUseCurrentMACs(t *testing.T) {
 	run(t, func(f *fake) {
 		f.expect(podA, forwarded, rtt)

@@ -8,9 +8,9 @@ import (
 )
 
 // Verify probes the clients of the selected pods now, and waits for the result. That is Allowed or
-// Proxied if any is answered, since one working nameserver suffices, and Denied only if the node was
-// answered meanwhile. It is Unknown if there are no such clients, or if the probes are inconclusive or
-// disabled.
+// Proxied if any is answered, since one working nameserver suffices, and Denied only if the node
+// was answered meanwhile. It is Unknown if there are no such clients, or if the probes are
+// inconclusive or disabled.
 func (t *Table) Verify(selected func(pod netip.Addr) bool) Verdict {
 	began := time.Now()
 	rounds := t.ensureFullRounds(selected)
@@ -53,9 +53,9 @@ func (t *Table) ensureFullRounds(selected func(pod netip.Addr) bool) map[*client
 	return rounds
 }
 
-// OutageAction returns what happens to the selected pods' queries during an outage, when [Table.Verify]
-// is inconclusive. That is the most permissive action among their clients. ok is false if none of
-// those is affected by an outage. OutageAction has no side effects.
+// OutageAction returns what happens to the selected pods' queries during an outage, when
+// [Table.Verify] is inconclusive. That is the most permissive action among their clients. ok is
+// false if none of those is affected by an outage. OutageAction has no side effects.
 func (t *Table) OutageAction(selected func(pod netip.Addr) bool) (act Action, ok bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

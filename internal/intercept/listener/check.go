@@ -26,8 +26,8 @@ const (
 // recheckDelay lets the watchdog's average delay decay after a hang, which takes 0.7 s.
 const recheckDelay = time.Second
 
-// checkAll checks every path, and repeats an inconclusive check once. A firewall that changed during
-// a hang is then found before the watchdog's pause ends.
+// checkAll checks every path, and repeats an inconclusive check once. A firewall that changed
+// during a hang is then found before the watchdog's pause ends.
 func (m *Manager) checkAll() {
 	if conclusive := m.check(allPaths); !conclusive && ctxtime.Sleep(m.ctx, recheckDelay) {
 		m.check(allPaths)

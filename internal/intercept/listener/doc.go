@@ -3,7 +3,8 @@
 //
 // # A packet's way
 //
-// A path is one way to the listener, such as "host-network queries to 10.96.0.10". There are three kinds:
+// A path is one way to the listener, such as "host-network queries to 10.96.0.10". There are three
+// kinds:
 //
 //	hostPath    host-network client ─► rules (output) ─► lo ─────────► socket
 //	podTCPPath  pod, over TCP ───────► eBPF datapath ──► dnsguard0 ──► socket
@@ -23,9 +24,10 @@
 //	hung    an expired heartbeat          kube-dns                     are reset
 //	down    no listener table or sockets  kube-dns                     end with the process
 //
-// If a pause does not help, or the cache is invalidated during it, the watchdog lets the heartbeat expire.
-// The reset answers the client's next segment, which TCP keepalive prompts if the client is silent.
-// A link-local address leads to kube-dns through the fail-open table, which outlives the process.
+// If a pause does not help, or the cache is invalidated during it, the watchdog lets the heartbeat
+// expire. The reset answers the client's next segment, which TCP keepalive prompts if the client is
+// silent. A link-local address leads to kube-dns through the fail-open table, which outlives the
+// process.
 //
 // # Reconciliation
 //
@@ -43,7 +45,8 @@
 // # Invariants
 //
 //   - A path is enabled only while it is set up and has passed its latest conclusive check.
-//     Otherwise its queries go to kube-dns, or to another server on the node that has their address.
+//     Otherwise its queries go to kube-dns, or to another server on the node that has their
+//     address.
 //   - No client is served unless the rules that protect the sockets are installed.
 //   - The heartbeat never waits for a netfilter transaction.
 package listener

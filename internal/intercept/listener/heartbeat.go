@@ -6,7 +6,8 @@ import (
 	"time"
 )
 
-// Watchdog is the caller of [Manager.Beat], [Manager.Pause], [Manager.Expire] and [Manager.Suspend].
+// Watchdog is the caller of [Manager.Beat], [Manager.Pause], [Manager.Expire] and
+// [Manager.Suspend].
 type Watchdog interface {
 	// Signal calls one of those methods now.
 	Signal()
@@ -26,10 +27,12 @@ func (m *Manager) Beat() {
 	m.signalRules(m.kernel.Beat)
 }
 
-// Pause leaves UDP queries and new connections to kube-dns until the next Beat. Open connections continue.
+// Pause leaves UDP queries and new connections to kube-dns until the next Beat. Open connections
+// continue.
 func (m *Manager) Pause() { m.signalRules(m.kernel.Pause) }
 
-// Expire is like Pause, but does not renew the heartbeat. Open connections end when the heartbeat expires.
+// Expire is like Pause, but does not renew the heartbeat. Open connections end when the heartbeat
+// expires.
 func (m *Manager) Expire() {
 	m.expires.Add(1)
 	m.signalRules(m.kernel.Expire)
@@ -38,7 +41,8 @@ func (m *Manager) Expire() {
 // Suspend is like Expire. It would also stop kernel hits, but the rules have none.
 func (m *Manager) Suspend() { m.Expire() }
 
-// reportBusy makes the rules leave new connections to kube-dns if the listener has no room for them.
+// reportBusy makes the rules leave new connections to kube-dns if the listener has no room for
+// them.
 func (m *Manager) reportBusy() {
 	if m.listener.hostBusy() {
 		m.signalRules(m.kernel.Busy)

@@ -118,11 +118,13 @@ func (*linux) checkPath(ctx context.Context, device datapath.Device, p listenerP
 			return nil // without a route, no host client uses the address
 		}
 	case podTCPPath:
-		// The datapath turns this connection around, so that it arrives on the device as a pod's would.
+		// The datapath turns this connection around, so that it arrives on the device as a pod's
+		// would.
 		d := &net.Dialer{LocalAddr: &net.TCPAddr{IP: private.AsSlice()}, Control: transparent}
 		err = probe.Ping(ctx, d, "tcp", netip.AddrPortFrom(datapath.Reflector(p.snatRange), p.socket.Port()))
 	case noEBPFPath:
-		// This imitates a pod's UDP query after the redirect, so it works while the path is disabled.
+		// This imitates a pod's UDP query after the redirect, so it works while the path is
+		// disabled.
 		err = device.Ping(datapath.Reflector(p.snatRange), netip.AddrPortFrom(private, 53))
 	}
 	if err == nil {

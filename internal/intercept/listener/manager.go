@@ -46,8 +46,8 @@ type Config struct {
 	// Recheck provides [resolver.Request.Recheck] after Admit has returned CacheOnly.
 	Recheck  func(key datapath.Key, done func(allowed bool))
 	Watchdog Watchdog
-	// Served is where the Manager records the addresses that it has served at some time. Pass the same
-	// map to the Manager that replaces it. It must not be nil.
+	// Served is where the Manager records the addresses that it has served at some time. Pass the
+	// same map to the Manager that replaces it. It must not be nil.
 	Served map[netip.Addr]bool
 	// Warn sets or clears a finding for the operator. It is called concurrently.
 	Warn func(set bool, kind finding.Kind, text string)
@@ -158,7 +158,8 @@ func (m *Manager) apply(want *State) (changed bool) {
 		return false
 	}
 	if old != nil && old.Clients == NoClients {
-		// An inactive listener is not checked, so the firewall may have changed since a path passed.
+		// An inactive listener is not checked, so the firewall may have changed since a path
+		// passed.
 		maps.DeleteFunc(m.checked, func(_ listenerPath, err error) bool { return err == nil })
 	}
 	m.setUp()

@@ -135,7 +135,8 @@ func TestExpiredHeartbeatDoesNotBlameTheFirewall(t *testing.T) {
 	}, func(f *fake) { f.want.InterceptClusterIPs, f.want.CheckAccess = false, false })
 }
 
-// The first check after a hang is inconclusive, and the next regular one follows the end of the pause.
+// The first check after a hang is inconclusive, and the next regular one follows the end of the
+// pause.
 func TestFirewallChangesDuringHang(t *testing.T) {
 	run(t, func(f *fake) {
 		f.blockWhileLate(checkInterval + 700*time.Millisecond)

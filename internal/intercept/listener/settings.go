@@ -15,8 +15,8 @@ type Settings struct {
 	Rules iptables.Config
 	// RulesOnly installs nothing but the fail-open table.
 	RulesOnly bool
-	// FailOpenOptional does not check that the fail-open table leads to kube-dns, because pods are not
-	// meant to use the link-local addresses.
+	// FailOpenOptional does not check that the fail-open table leads to kube-dns, because pods are
+	// not meant to use the link-local addresses.
 	FailOpenOptional bool
 	// InterceptClusterIPs also intercepts queries to the ClusterIPs in Rules.
 	InterceptClusterIPs bool
@@ -27,8 +27,8 @@ type Settings struct {
 	// DNSOnHost bypasses host-network clients, because a pod of the DNS Service is among them. Its
 	// queries can have any of the node's addresses.
 	DNSOnHost bool
-	// CacheOnHost bypasses them too, because another cache among them carries all pods' queries. It would
-	// get only one client's share of the limits.
+	// CacheOnHost bypasses them too, because another cache among them carries all pods' queries. It
+	// would get only one client's share of the limits.
 	CacheOnHost bool
 	// Pods is the set of pod addresses outside the host network.
 	Pods map[netip.Addr]bool
@@ -56,8 +56,8 @@ func (s *Settings) NeedsDatapath() bool { return !s.RulesOnly && !s.withoutEBPF(
 // RulesOnly, which can end while the daemon runs.
 func (s *Settings) OpensPacketSockets() bool { return s.withoutEBPF() }
 
-// withoutEBPF reports whether the rules bring pods' queries to the listener, without eBPF. They cannot
-// check access, and policies would block a ClusterIP that is delivered to the node.
+// withoutEBPF reports whether the rules bring pods' queries to the listener, without eBPF. They
+// cannot check access, and policies would block a ClusterIP that is delivered to the node.
 func (s *Settings) withoutEBPF() bool {
 	isClusterIP := func(a netip.Addr) bool { return slices.Contains(s.Rules.ClusterIPs, a) }
 	return !s.CheckAccess && !slices.ContainsFunc(s.Servers(), isClusterIP)

@@ -59,15 +59,17 @@ func (m *Manager) reportHolders() {
 			": the addresses still work, and a reboot removes the interface")
 }
 
-// reportUnserved keeps the daemon unready until each link-local address has been served once, so that
-// a rollout stops. A later failure is only a warning, because a DaemonSet replaces all unready pods at
-// once. redirected are the addresses that the listener table redirects for pods. It requires m.mu.
+// reportUnserved keeps the daemon unready until each link-local address has been served once, so
+// that a rollout stops. A later failure is only a warning, because a DaemonSet replaces all unready
+// pods at once. redirected are the addresses that the listener table redirects for pods. It
+// requires m.mu.
 func (m *Manager) reportUnserved(redirected []netip.Addr) {
 	want := m.want.Load()
 	if want.InterceptClusterIPs { // pods do not depend on the link-local addresses
 		return
 	}
-	// Access probes reach kube-dns through the fail-open table, so without that table no pod gets a lease.
+	// Access probes reach kube-dns through the fail-open table, so without that table no pod gets a
+	// lease.
 	byDatapath := want.Datapath != nil && want.Clients == AllClients && !want.CheckAccess
 	var unserved []string
 	for _, addr := range want.Rules.Addresses {
@@ -80,7 +82,8 @@ func (m *Manager) reportUnserved(redirected []netip.Addr) {
 		}
 	}
 	addrs := strings.Join(unserved, " and ")
-	// Without an error, the fail-open table is only waiting for the ClusterIP of the address's family.
+	// Without an error, the fail-open table is only waiting for the ClusterIP of the address's
+	// family.
 	err := m.status.FailOpenErr
 	m.config.Warn(len(unserved) > 0 && err != nil, finding.AddressUnserved,
 		fmt.Sprintf("pods' queries to %s reach neither dnsguard nor kube-dns: %v", addrs, err))

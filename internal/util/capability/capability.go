@@ -27,7 +27,8 @@ const (
 	BPF            Set = 1 << unix.CAP_BPF
 )
 
-// String lists the capabilities as a securityContext names them, and counts those without a constant.
+// String lists the capabilities as a securityContext names them, and counts those without a
+// constant.
 func (s Set) String() string {
 	var names []string
 	for _, known := range []struct {

@@ -11,7 +11,8 @@ import (
 	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
-// Raise and Limit affect the whole process. TestCapabilities in e2e/node and e2e/cluster cover them.
+// Raise and Limit affect the whole process. TestCapabilities in e2e/node and e2e/cluster cover
+// them.
 
 func TestString(t *testing.T) {
 	for s, want := range map[Set]string{0: "none", NetAdmin | BPF: "BPF, NET_ADMIN", NetRaw | 1<<unix.CAP_CHOWN | 1<<unix.CAP_KILL: "NET_RAW, 2 others"} {

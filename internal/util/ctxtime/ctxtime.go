@@ -1,4 +1,5 @@
-// Package ctxtime provides a sleep that a context can interrupt, and a common schedule for periodic work.
+// Package ctxtime provides a sleep that a context can interrupt, and a common schedule for periodic
+// work.
 package ctxtime
 
 import (
@@ -19,8 +20,8 @@ func Sleep(ctx context.Context, d time.Duration) bool {
 // origin is a reading of the monotonic clock, from which all periods are counted.
 var origin = time.Now() //nolint:gochecknoglobals // never changes
 
-// UntilTick returns the time until the next multiple of period since the process started. The result
-// is in (0, period], and period must be positive.
+// UntilTick returns the time until the next multiple of period since the process started. The
+// result is in (0, period], and period must be positive.
 //
 // Periodic tasks that wait for it share their wake-ups if one period divides the other. In an idle
 // process a wake-up costs more CPU than most of these tasks.

@@ -22,8 +22,8 @@ type Batch struct {
 // cacheLine is the size of a CPU cache line on amd64 and arm64, in bytes.
 const cacheLine = 64
 
-// NewBatch allocates a Batch for n datagrams. Each has size bytes for its data, and controlSize bytes
-// for its control messages.
+// NewBatch allocates a Batch for n datagrams. Each has size bytes for its data, and controlSize
+// bytes for its control messages.
 func NewBatch(n, size, controlSize int) *Batch {
 	b := &Batch{
 		Headers:     make([]Header, n),
@@ -55,7 +55,8 @@ func NewBatch(n, size, controlSize int) *Batch {
 	return b
 }
 
-// Recv overwrites the batch with new datagrams and returns their number, or EAGAIN if there are none.
+// Recv overwrites the batch with new datagrams and returns their number, or EAGAIN if there are
+// none.
 func (b *Batch) Recv(fd uintptr) (int, unix.Errno) {
 	// The kernel overwrites the lengths and flags of the headers that it fills. At low rates most
 	// batches hold one datagram, so reset only those.

@@ -19,8 +19,9 @@ import (
 // was free or a local firewall rule dropped it.
 var ErrNotSent = errors.New("not sent")
 
-// IsLocal reports whether err is a shortage of file descriptors, memory or ports. EPERM does not count:
-// the sender gets it from a full conntrack table, and from kube-proxy's rule for a Service without endpoints.
+// IsLocal reports whether err is a shortage of file descriptors, memory or ports. EPERM does not
+// count: the sender gets it from a full conntrack table, and from kube-proxy's rule for a Service
+// without endpoints.
 func IsLocal(err error) bool {
 	errno, _ := errors.AsType[syscall.Errno](err)
 	switch errno {

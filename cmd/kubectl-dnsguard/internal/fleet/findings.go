@@ -7,8 +7,8 @@ import (
 	"github.com/dnsguard/dnsguard/internal/finding"
 )
 
-// maxKinds is how many different kinds of findings of a node count. A daemon reports fewer; the limit
-// keeps a compromised node from displacing the rows of the others.
+// maxKinds is how many different kinds of findings of a node count. A daemon reports fewer; the
+// limit keeps a compromised node from displacing the rows of the others.
 const maxKinds = 20
 
 // Finding is the findings of all nodes that have the same code, severity and subject.
@@ -28,9 +28,9 @@ type kind struct {
 
 func kindOf(f finding.Finding) kind { return kind{code: f.Code, severity: f.Severity} }
 
-// findings groups all findings of the nodes, which must be sorted by name. Groups of the same kind are
-// adjacent. Within a severity, causes come before symptoms, so that one broken node is listed above a
-// misspelled name that a workload queries on many nodes.
+// findings groups all findings of the nodes, which must be sorted by name. Groups of the same kind
+// are adjacent. Within a severity, causes come before symptoms, so that one broken node is listed
+// above a misspelled name that a workload queries on many nodes.
 func findings(nodes []Node) []Finding {
 	g := grouper{
 		groups:    []Finding{},

@@ -32,8 +32,8 @@ type Node struct {
 	reason  string          // why there is no status, in words that do not depend on the node's pod
 }
 
-// Responding describes a node whose daemon returned s. The name comes from the API server, so that a
-// node cannot report for another.
+// Responding describes a node whose daemon returned s. The name comes from the API server, so that
+// a node cannot report for another.
 func Responding(name string, s *status.Status) Node {
 	n := Node{
 		Name:      name,
@@ -54,8 +54,8 @@ func Responding(name string, s *status.Status) Node {
 	}
 
 	for _, p := range s.DNSPods {
-		// A rule or route can keep probes from being sent. That counts as unreachable only if the pod
-		// has answered this node before.
+		// A rule or route can keep probes from being sent. That counts as unreachable only if the
+		// pod has answered this node before.
 		if p.Probes > 0 || p.Answered {
 			// A dual-stack pod appears twice, and a response at either address suffices.
 			n.reaches[p.Name] = n.reaches[p.Name] || p.Answers > 0
@@ -83,8 +83,8 @@ func WithoutDaemon(name, reason string) Node {
 	return Node{Name: name, State: StateAbsent, Diagnosis: diagnosis, reason: reason}
 }
 
-// reachedNone reports whether the node probed a sample of the DNS pods, and got no response. Such nodes
-// cannot be grouped by pod, since their samples differ.
+// reachedNone reports whether the node probed a sample of the DNS pods, and got no response. Such
+// nodes cannot be grouped by pod, since their samples differ.
 func (n *Node) reachedNone() bool {
 	for _, responded := range n.reaches {
 		if responded {

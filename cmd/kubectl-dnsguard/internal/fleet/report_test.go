@@ -126,7 +126,8 @@ func reporting(name string, findings ...finding.Finding) Node {
 	})
 }
 
-// Every finding of a node counts, once per code, severity and subject. Causes come first, however few nodes have them.
+// Every finding of a node counts, once per code, severity and subject. Causes come first, however
+// few nodes have them.
 func TestFindings(t *testing.T) {
 	rare := finding.WorkloadErrors.Newf("rare")
 	rare.Severity = finding.Notice

@@ -57,7 +57,8 @@ func (r *Report) headline() string {
 	return text
 }
 
-// section prints the header and up to limit rows in aligned columns, or nothing if there are no rows.
+// section prints the header and up to limit rows in aligned columns, or nothing if there are no
+// rows.
 func section[T any](out io.Writer, header string, rows []T, limit int, format func(T) string) {
 	if len(rows) == 0 {
 		return
@@ -73,7 +74,8 @@ func section[T any](out io.Writer, header string, rows []T, limit int, format fu
 	_ = w.Flush()
 }
 
-// findingRows formats findings of one kind: a row for each of the first subjects, and one for the rest.
+// findingRows formats findings of one kind: a row for each of the first subjects, and one for the
+// rest.
 func findingRows(all []Finding) string {
 	var rows, subjects []string
 	nodes := map[string]bool{}
@@ -102,7 +104,8 @@ func (f Finding) row() string {
 	return fmt.Sprintf("%s\t%s\t%d\t%s", f.Severity, cell(f.Code), len(f.Nodes), examples)
 }
 
-// samples says whether nodes probed only a sample of the DNS pods, and which reached none of theirs.
+// samples says whether nodes probed only a sample of the DNS pods, and which reached none of
+// theirs.
 func (r *Report) samples() (lines []string) {
 	if r.Sampling > 0 {
 		lines = append(lines, count(r.Sampling, "node")+" probed only a sample of the DNS pods, "+
@@ -116,8 +119,9 @@ func (r *Report) samples() (lines []string) {
 	return lines
 }
 
-// reasons says why the nodes of a class have no status, the most common reason first. Nodes with the
-// same reason share a line, which has the text of the first, so that a command in it names a real pod.
+// reasons says why the nodes of a class have no status, the most common reason first. Nodes with
+// the same reason share a line, which has the text of the first, so that a command in it names a
+// real pod.
 func (r *Report) reasons(c class) []string {
 	var first []*Node              // the first node with each reason
 	nodes := map[string][]string{} // by reason

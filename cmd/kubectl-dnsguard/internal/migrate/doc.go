@@ -2,11 +2,12 @@
 //
 //	Kubernetes objects or a Corefile --> Objects --> Plan: configuration, problems, notes, commands
 //
-// NodeLocal forwards some zones past CoreDNS, and so will dnsguard (upstreams.go). But dnsguard has no
-// plugins, and CoreDNS gets all queries when it fails open. The plan therefore works out how each Corefile
-// forwards each zone (routes.go), and reports the differences (compare.go). Any other plugin of NodeLocal that
-// changes answers must first move to CoreDNS. lines.go accounts for the lines that change no answer. policy.go
-// checks that pods can reach kube-dns, and removal.go has the commands that remove NodeLocal.
+// NodeLocal forwards some zones past CoreDNS, and so will dnsguard (upstreams.go). But dnsguard has
+// no plugins, and CoreDNS gets all queries when it fails open. The plan therefore works out how
+// each Corefile forwards each zone (routes.go), and reports the differences (compare.go). Any other
+// plugin of NodeLocal that changes answers must first move to CoreDNS. lines.go accounts for the
+// lines that change no answer. policy.go checks that pods can reach kube-dns, and removal.go has
+// the commands that remove NodeLocal.
 //
 // # Invariants
 //

@@ -199,7 +199,8 @@ func (o *Objects) dnsService() (found corev1.Service) {
 	return found
 }
 
-// flag returns the value of a command-line flag of the DaemonSet's containers, or "true" if it has none.
+// flag returns the value of a command-line flag of the DaemonSet's containers, or "true" if it has
+// none.
 func (d *daemonSet) flag(name string) string {
 	for _, c := range d.Spec.Template.Spec.Containers {
 		// The command may be a shell script, with several words in one argument.
@@ -243,8 +244,8 @@ func mountedBy(pod *corev1.Pod) func(corev1.ConfigMap) bool {
 	return func(m corev1.ConfigMap) bool { return len(mountedFiles(pod, m)) > 0 }
 }
 
-// mountedFiles returns the data of m by the base names under which a pod sees it. A volume's items and a
-// mount's subPath can both rename a key.
+// mountedFiles returns the data of m by the base names under which a pod sees it. A volume's items
+// and a mount's subPath can both rename a key.
 func mountedFiles(pod *corev1.Pod, m corev1.ConfigMap) map[string]string {
 	files := map[string]string{}
 	if m.Namespace != pod.Namespace {
@@ -287,8 +288,8 @@ func volumeItems(v corev1.Volume, m corev1.ConfigMap) (all []corev1.KeyToPath) {
 	return all
 }
 
-// mountPath returns where a pod mounts a volume's file by subPath, or else the path within the volume. It
-// returns "" if the pod mounts only other files of the volume.
+// mountPath returns where a pod mounts a volume's file by subPath, or else the path within the
+// volume. It returns "" if the pod mounts only other files of the volume.
 func mountPath(pod *corev1.Pod, volume, file string) string {
 	var subPaths []string
 	for _, c := range pod.Spec.Containers {
@@ -316,8 +317,9 @@ func nameservers(pod *corev1.Pod) []string {
 	return pod.Spec.DNSConfig.Nameservers
 }
 
-// effectiveNameservers returns the servers in a pod's resolv.conf, with /etc/resolv.conf for the node's.
-// NodeLocal and CoreDNS cannot use the cluster's DNS, so any policy but None counts as Default.
+// effectiveNameservers returns the servers in a pod's resolv.conf, with /etc/resolv.conf for the
+// node's. NodeLocal and CoreDNS cannot use the cluster's DNS, so any policy but None counts as
+// Default.
 func effectiveNameservers(pod *corev1.Pod) []string {
 	if pod.Spec.DNSPolicy == corev1.DNSNone {
 		return nameservers(pod)

@@ -51,9 +51,9 @@ func (p *planner) checkPolicies() {
 	p.checkIsolatedPods(allowNeither, slices.Concat(allowKubeDNS, allowOnlyNodeLocal))
 }
 
-// checkIsolatedPods reports the workloads that only policies without a rule for DNS select, such as a default
-// deny. Many network plugins still let them reach their own node, and so NodeLocal. Finished pods count, because
-// their job may run again.
+// checkIsolatedPods reports the workloads that only policies without a rule for DNS select, such as
+// a default deny. Many network plugins still let them reach their own node, and so NodeLocal.
+// Finished pods count, because their job may run again.
 func (p *planner) checkIsolatedPods(denying, others []*networkingv1.NetworkPolicy) {
 	isolated := map[string]map[string]int{} // pods by namespace and workload
 	add := func(namespace, name string) {
@@ -99,7 +99,8 @@ func anySelects(policies []*networkingv1.NetworkPolicy, pod *corev1.Pod) bool {
 	return slices.ContainsFunc(policies, func(policy *networkingv1.NetworkPolicy) bool { return selects(policy, pod) })
 }
 
-// countPods returns how many pods a policy selects, and how many of them none of the others selects.
+// countPods returns how many pods a policy selects, and how many of them none of the others
+// selects.
 func (p *planner) countPods(
 	policy *networkingv1.NetworkPolicy, others []*networkingv1.NetworkPolicy,
 ) (selected, exclusive int) {

@@ -93,7 +93,8 @@ func (f *Flags) Connect() (*Client, error) {
 	return &Client{config: cfg, api: api, namespace: cmp.Or(*f.config.Namespace, metav1.NamespaceSystem)}, nil
 }
 
-// isDefault reports whether cfg is what client-go uses without any configuration: http://localhost:8080.
+// isDefault reports whether cfg is what client-go uses without any configuration:
+// http://localhost:8080.
 func (f *Flags) isDefault(cfg *rest.Config) bool {
 	raw, err := f.config.ToRawKubeConfigLoader().RawConfig()
 	if err != nil {

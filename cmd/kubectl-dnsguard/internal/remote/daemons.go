@@ -29,8 +29,8 @@ type Daemon struct {
 	// Image identifies the running image. Daemons with the same image have the same version.
 	Image string
 	Phase Phase
-	// Releases are those that have a pod on the node that is not being deleted, sorted. More than one
-	// is a misconfiguration.
+	// Releases are those that have a pod on the node that is not being deleted, sorted. More than
+	// one is a misconfiguration.
 	Releases []string
 
 	reason  string // why it is not running
@@ -81,7 +81,8 @@ func (c *Client) Daemons(ctx context.Context, node string) ([]Daemon, error) {
 		return nil, fmt.Errorf("namespace %s has no dnsguard pod: %s", c.namespace, c.adviceWithoutPods(ctx))
 	}
 
-	// A node can have two pods during a rollout. The older one holds the node's lock until it exits.
+	// A node can have two pods during a rollout. The older one holds the node's lock until it
+	// exits.
 	slices.SortFunc(daemons, func(a, b Daemon) int {
 		return cmp.Or(
 			cmp.Compare(a.Node, b.Node),
@@ -108,8 +109,8 @@ func (c *Client) adviceWithoutPods(ctx context.Context) string {
 		"see kubectl -n %s describe daemonset %s", c.namespace, list.Items[0].Name)
 }
 
-// refresh returns the current state of the daemon's pod, or d if the API server does not provide it.
-// It lists the pod, because users need no permission to get it.
+// refresh returns the current state of the daemon's pod, or d if the API server does not provide
+// it. It lists the pod, because users need no permission to get it.
 func (c *Client) refresh(ctx context.Context, d Daemon) Daemon {
 	byName := fields.OneTermEqualSelector("metadata.name", d.Pod).String()
 	var list corev1.PodList

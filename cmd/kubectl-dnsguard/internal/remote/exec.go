@@ -73,8 +73,8 @@ func (c *Client) Output(ctx context.Context, d Daemon, timeout time.Duration, ar
 // Stream is [Client.Output] for a command that runs until ctx ends, which the caller must ensure.
 // Its standard input is open until then. Read returns the command's error.
 //
-// A command without output looks like an unresponsive node, so Stream first runs "dnsguard version",
-// and fails if that takes longer than timeout.
+// A command without output looks like an unresponsive node, so Stream first runs
+// "dnsguard version", and fails if that takes longer than timeout.
 func (c *Client) Stream(ctx context.Context, d Daemon, timeout time.Duration, args ...string) (io.Reader, error) {
 	if _, err := c.Output(ctx, d, timeout, "version"); err != nil {
 		return nil, err
@@ -89,8 +89,8 @@ func (c *Client) start(ctx context.Context, d Daemon, stdin stdinMode, args []st
 	context.AfterFunc(ctx, func() { w.CloseWithError(context.Cause(ctx)) })
 	go func() {
 		err := c.run(ctx, d, stdin, args, w)
-		// If ctx has ended, its cause is the better error. The handshake's socket has the same deadline,
-		// and may time out just before ctx does.
+		// If ctx has ended, its cause is the better error. The handshake's socket has the same
+		// deadline, and may time out just before ctx does.
 		deadline, hasDeadline := ctx.Deadline()
 		expired := hasDeadline && !time.Now().Before(deadline)
 		if ctx.Err() == nil && !expired {
@@ -131,7 +131,8 @@ func (c *Client) run(ctx context.Context, d Daemon, stdin stdinMode, args []stri
 	return c.execError(ctx, err, d, args[0], string(*stderr))
 }
 
-// execError converts the result of running a subcommand of dnsguard to an error that says what to do.
+// execError converts the result of running a subcommand of dnsguard to an error that says what to
+// do.
 func (c *Client) execError(ctx context.Context, err error, d Daemon, subcommand, stderr string) error {
 	exit, exited := errors.AsType[exec.CodeExitError](err)
 	switch {
@@ -146,7 +147,8 @@ func (c *Client) execError(ctx context.Context, err error, d Daemon, subcommand,
 			ErrForbidden, c.namespace)
 	}
 
-	// The pod may have stopped since it was listed. The error then depends on how far its shutdown has got.
+	// The pod may have stopped since it was listed. The error then depends on how far its shutdown
+	// has got.
 	if err := c.podError(c.refresh(ctx, d)); err != nil {
 		return err
 	}
@@ -160,7 +162,8 @@ func (c *Client) execError(ctx context.Context, err error, d Daemon, subcommand,
 	return fmt.Errorf("exec in pod %s: %w; check the node and its kubelet", d.Pod, err)
 }
 
-// podError returns an error if the state of the daemon's pod explains why a command cannot run in it.
+// podError returns an error if the state of the daemon's pod explains why a command cannot run in
+// it.
 func (c *Client) podError(d Daemon) error {
 	describe := c.kubectl() + " describe pod " + d.Pod
 	switch {

@@ -37,7 +37,8 @@ const (
 	FailingPod = "kube-system/coredns-b" // it returns SERVFAIL
 )
 
-// Node is a daemon without interception. Its DNS Service does not respond, as if kube-proxy were broken.
+// Node is a daemon without interception. Its DNS Service does not respond, as if kube-proxy were
+// broken.
 type Node struct {
 	*inspect.Inspector
 	Conditions *finding.Conditions
