@@ -97,7 +97,7 @@ func frontCosts(results runResults) string {
 	line("A typical node's CPU per lookup, without CoreDNS (µs)", 0, sum(typicalName, totalCPU))
 	line("CPU of cache and CoreDNS per uncached external name, under load (µs)", 0, sum("misses", cacheCPU, coreDNSCPU))
 	line("Extra CPU per non-DNS packet (µs)", 1, perPacket)
-	line("Extra CPU per new connection, [for minutes after DNS changes or faults]"+
+	line("Extra CPU per new connection, [mostly after DNS changes or faults]"+
 		"(docs/reference/guard.md#resting) (µs)", 1, perFlow)
 	line("Increase in CPU for bulk TCP within a node (%)", 0, perByte)
 	line("Unreclaimable memory (MiB)", 0, sum(typicalName, memory))
