@@ -37,7 +37,7 @@ func newQuickStart(w *fixture) *quickStart {
 	for _, dir := range sources {
 		w.must(os.CopyFS(filepath.Join(q.root, dir), os.DirFS(filepath.Join("../..", dir))))
 	}
-	_, err := w.Shell(w.timeout(), "../..", fmt.Sprintf(`cp go.mod go.sum %[1]q
+	_, err := w.Shell(w.timeout(), "../..", fmt.Sprintf(`cp LICENSE go.mod go.sum %[1]q
 		cd %[1]q
 		mkdir .cache
 		cp "$KUBECONFIG" .cache/quickstart.kubeconfig
