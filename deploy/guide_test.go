@@ -3,6 +3,7 @@
 package deploy
 
 import (
+	"iter"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -20,21 +21,10 @@ import (
 // TestGuide checks that the configuration snippets, Helm commands and paths in the
 // guides and the reference are valid.
 func TestGuide(t *testing.T) {
-	var pages []string
-	for _, pattern := range []string{"../README.md", "start/*.md", "guide/*.md", "concepts/*.md", "reference/*.md", "runbook.md"} {
-		files, err := filepath.Glob(filepath.Join("..", "docs", pattern))
-		if err != nil || len(files) == 0 {
-			t.Fatalf("no file matches %s: %v", pattern, err)
-		}
-		pages = append(pages, files...)
-	}
 	guide := ""
-	for _, page := range pages {
-		data, err := os.ReadFile(page)
-		if err != nil {
-			t.Fatal(err)
-		}
-		guide += string(data)
+	for _, text := range readFiles(t, "../README.md", "../docs/start/*.md", "../docs/guide/*.md", "../docs/concepts/*.md",
+		"../docs/reference/*.md", "../docs/runbook.md") {
+		guide += text
 	}
 
 	for _, m := range regexp.MustCompile("`((?:upstreams|cache|limits|guard|intercept|kubernetes|timeouts|search): [{\\[][^`]*)`").FindAllStringSubmatch(guide, -1) {
@@ -118,20 +108,11 @@ func TestDocumentedVersion(t *testing.T) {
 	const prefix = `--version |targetRevision: |version: |version=|charts/dnsguard:|dist/dnsguard-`
 	version := regexp.MustCompile(`(` + prefix + `)\d+\.\d+\.\d+(?:-[a-z]+\.\d+)?`)
 	unversioned := regexp.MustCompile(`oci://REGISTRY/charts/dnsguard (?:[^-]|-[^-]|--[^v]).*`)
-	for _, pattern := range []string{"../README.md", "../SECURITY.md", "../docs/*/*.md", "helm/dnsguard/README.md"} {
-		files, err := filepath.Glob(pattern)
-		if err != nil || len(files) == 0 {
-			t.Fatalf("no file matches %s: %v", pattern, err)
-		}
-		for _, file := range files {
-			data, err := os.ReadFile(file)
-			if err != nil {
-				t.Fatal(err)
-			}
-			checkGenerated(t, file, version.ReplaceAllString(string(data), "${1}"+chartVersion(t)))
-			for _, command := range unversioned.FindAll(data, -1) {
-				t.Errorf("%s: --version does not follow the chart: %s", file, command)
-			}
+	current := chartVersion(t)
+	for file, text := range readFiles(t, "../README.md", "../SECURITY.md", "../docs/*/*.md", "helm/dnsguard/README.md") {
+		checkGenerated(t, file, version.ReplaceAllString(text, "${1}"+current))
+		for _, command := range unversioned.FindAllString(text, -1) {
+			t.Errorf("%s: --version does not follow the chart: %s", file, command)
 		}
 	}
 }
@@ -140,18 +121,29 @@ func TestDocumentedVersion(t *testing.T) {
 // shared: some manifests of NodeLocal DNSCache use CoreDNS's. Orphaned pods block kubectl drain.
 func TestNoDeletionBySelector(t *testing.T) {
 	unsafe := regexp.MustCompile("kubectl [^`\n]*\\bdelete\\b[^`\n]* (-l|--selector|--field-selector|--all|--cascade=orphan).*")
-	for _, pattern := range []string{"../*.md", "../docs/*.md", "../docs/*/*.md", "*.yaml", "helm/dnsguard/templates/NOTES.txt"} {
-		files, err := filepath.Glob(pattern)
-		if err != nil || len(files) == 0 {
-			t.Fatalf("no file matches %s: %v", pattern, err)
+	for file, text := range readFiles(t, "../*.md", "../docs/*.md", "../docs/*/*.md", "*.yaml", "helm/dnsguard/templates/NOTES.txt") {
+		for _, command := range unsafe.FindAllString(text, -1) {
+			t.Errorf("%s: %s", file, command)
 		}
-		for _, file := range files {
-			data, err := os.ReadFile(file)
-			if err != nil {
-				t.Fatal(err)
+	}
+}
+
+// readFiles yields the name and the text of each matching file. Every pattern must match one.
+func readFiles(t *testing.T, patterns ...string) iter.Seq2[string, string] {
+	return func(yield func(file, text string) bool) {
+		for _, pattern := range patterns {
+			files, err := filepath.Glob(pattern)
+			if err != nil || len(files) == 0 {
+				t.Fatalf("no file matches %s: %v", pattern, err)
 			}
-			for _, command := range unsafe.FindAll(data, -1) {
-				t.Errorf("%s: %s", file, command)
+			for _, file := range files {
+				data, err := os.ReadFile(file)
+				if err != nil {
+					t.Fatal(err)
+				}
+				if !yield(file, string(data)) {
+					return
+				}
 			}
 		}
 	}
