@@ -117,5 +117,7 @@ func TestInstall(t *testing.T) {
 	quick.run("outage", `deploy/frontend .*\n +\d+ ok\n\$`, `deploy/control .*\n( +\d+ failed: .*\n)+\$`)
 	time.Sleep(3 * time.Second) // for kube-proxy and dnsguard to notice the recovery
 	run("kubectl dnsguard status", `^DNS is fine`)
+	time.Sleep(12 * time.Second) // until the control's last untimed loss has been counted
+	run("kubectl dnsguard status", `^DNS is fine`)
 	quick.writeSamples()
 }

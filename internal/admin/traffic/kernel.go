@@ -4,6 +4,7 @@ package traffic
 
 import (
 	"net/netip"
+	"time"
 
 	"github.com/miekg/dns"
 
@@ -19,6 +20,10 @@ type kernelClient struct {
 	untimed [4]uint64
 	settled uint64 // the untimed queries that have been answered or counted as lost, oldest first
 	expired uint64 // the part of Loss.Expired that has been counted
+	// lastShortfall is when an Update last found more new untimed queries than responses. It dates
+	// the untimed losses. They can be counted much later, because responses to later queries are
+	// credited to them.
+	lastShortfall time.Time
 
 	countFrom int // the first tick whose losses cannot be queries with unseen responses
 	seen      int // the tick of the last Update that had this client
@@ -54,6 +59,9 @@ func (r *Recorder) Update(counters map[datapath.Key]datapath.Counters, clients C
 		// is one.
 		responses := now.Loss.UntimedResponses - k.last.Loss.UntimedResponses
 		k.settled = min(k.settled+responses, now.Loss.UntimedQueries)
+		if now.Loss.UntimedQueries-k.last.Loss.UntimedQueries > responses {
+			k.lastShortfall = time.Now()
+		}
 
 		k.pod = clients.PodOf(key)
 		a, _ := r.accountOf(k.pod)
@@ -97,11 +105,17 @@ func (r *Recorder) countUnanswered() (found bool) {
 	for key, k := range r.kernel {
 		copy(k.untimed[:], k.untimed[1:])
 		k.untimed[len(k.untimed)-1] = k.last.Loss.UntimedQueries
-		lost := raise(&k.expired, k.last.Loss.Expired) + raise(&k.settled, k.untimed[0])
+		expired := raise(&k.expired, k.last.Loss.Expired)
+		lost := expired + raise(&k.settled, k.untimed[0])
 		if lost > 0 && r.ticks >= k.countFrom {
 			a, _ := r.accountOf(k.pod)
 			a.pending.Unanswered += lost
 			found = true
+			if expired > 0 {
+				a.failedAt(time.Now())
+			} else {
+				a.failedAt(k.lastShortfall)
+			}
 		}
 
 		// Forget a client only after several ticks. One read of the map can miss an entry, whose

@@ -70,7 +70,14 @@ type account struct {
 
 	created, lastActive time.Time
 	lastQuery           time.Time // when a query was last counted
-	lastFailure         time.Time // when a failed or slow query was last counted
+	lastFailure         time.Time // of a failed or slow query; up to countDelay after it was sent
+}
+
+// failedAt advances lastFailure to t, unless that is earlier.
+func (a *account) failedAt(t time.Time) {
+	if t.After(a.lastFailure) {
+		a.lastFailure = t
+	}
 }
 
 // Recorder accumulates the traffic of a node. It is safe for concurrent use.
@@ -112,9 +119,7 @@ func (r *Recorder) SetCluster(c Cluster) {
 		delete(r.addresses, addr)
 		a, _ := r.accountOf(addr)
 		a.total.add(&early.total)
-		if early.lastFailure.After(a.lastFailure) {
-			a.lastFailure = early.lastFailure
-		}
+		a.failedAt(early.lastFailure)
 		for i := range a.recent {
 			a.recent[i].add(&early.recent[i])
 		}
@@ -216,7 +221,7 @@ func (r *Recorder) flush() {
 			a.recent[r.slot].add(&a.pending)
 			a.lastActive = time.Now()
 			a.lastQuery = a.lastActive
-			if a.pending.Unanswered+a.pending.Errors()+a.pending.Latency.Above(histogram.Slow) > 0 {
+			if a.pending.Errors()+a.pending.Latency.Above(histogram.Slow) > 0 {
 				a.lastFailure = a.lastActive
 			}
 			a.pending = Counts{}
@@ -302,7 +307,8 @@ type Activity struct {
 	FailedNames, SlowNames, MissingServices, MissingNames []string
 }
 
-// countDelay is the longest time from a query until its loss is counted, with a margin of one tick.
+// countDelay is the longest time from a timed query until its loss is counted, with a margin of one
+// tick.
 const countDelay = 5 * TickInterval
 
 // Recovered returns the workloads whose failed and slow queries are in the past: they belong to an

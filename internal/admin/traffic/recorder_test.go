@@ -376,3 +376,56 @@ func TestRecovered(t *testing.T) {
 		expect("other names answered since an error", time.Time{}, false)
 	})
 }
+
+func TestRecoveredFromUntimedLosses(t *testing.T) {
+	type loss = datapath.LossCounters
+	type step struct {
+		perTick    loss
+		lasts      time.Duration
+		unanswered uint64 // in total
+		recovered  bool
+	}
+	const outage = 10 * time.Second // the first step, whose end is passed to Recovered
+	lost := loss{Expired: 20, UntimedQueries: 100}
+	answered := loss{UntimedQueries: 50, UntimedResponses: 50}
+	for name, steps := range map[string][]step{
+		// Lost queries hold all timers for 6 s after the outage, so the next queries are untimed.
+		"losses are counted after the outage": {
+			{perTick: lost, lasts: outage, unanswered: 300, recovered: true},
+			{perTick: answered, lasts: 6 * time.Second, unanswered: 450, recovered: true},
+			{lasts: 6 * time.Second, unanswered: 600, recovered: true},
+			{perTick: loss{Expired: 1}, lasts: TickInterval, unanswered: 601},
+		},
+		// The burst's first queries take all timers, and are answered.
+		"the tail of a burst is lost later": {
+			{perTick: lost, lasts: outage, unanswered: 300, recovered: true},
+			{lasts: 30 * time.Second, unanswered: 600, recovered: true},
+			{perTick: loss{UntimedQueries: 100}, lasts: TickInterval, unanswered: 600, recovered: true},
+			{lasts: 6 * time.Second, unanswered: 700},
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withRecorder(t, func(t *testing.T, r *Recorder) {
+				outageEnd := time.Now().Add(outage)
+				var c datapath.Counters
+				for i, s := range steps {
+					for range s.lasts / TickInterval {
+						c.Loss.Expired += s.perTick.Expired
+						c.Loss.UntimedQueries += s.perTick.UntimedQueries
+						c.Loss.UntimedResponses += s.perTick.UntimedResponses
+						r.Update(map[datapath.Key]datapath.Counters{cartKey: c}, Clients{
+							PodOf:         func(datapath.Key) netip.Addr { return cartAddr },
+							SeesResponses: func(datapath.Key) bool { return true },
+						})
+						r.advance(TickInterval)
+					}
+					unanswered, recovered := r.Totals().Node.Unanswered, len(r.Recovered(outageEnd)) > 0
+					if unanswered != s.unanswered || recovered != s.recovered {
+						t.Errorf("step %d: %d unanswered queries and recovered is %t, want %d and %t",
+							i, unanswered, recovered, s.unanswered, s.recovered)
+					}
+				}
+			})
+		})
+	}
+}
