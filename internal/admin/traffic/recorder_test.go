@@ -61,6 +61,14 @@ func (r *Recorder) advance(d time.Duration) {
 	}
 }
 
+// updateCart passes the datapath's counters of cartKey, the only client, to Update.
+func (r *Recorder) updateCart(c datapath.Counters, seesResponses bool) {
+	r.Update(map[datapath.Key]datapath.Counters{cartKey: c}, Clients{
+		PodOf:         func(datapath.Key) netip.Addr { return cartAddr },
+		SeesResponses: func(datapath.Key) bool { return seesResponses },
+	})
+}
+
 func TestMissingNames(t *testing.T) {
 	for _, tt := range []struct {
 		name, lookup, exists string
@@ -132,10 +140,7 @@ func TestKernelCounters(t *testing.T) {
 			{"seen again", bypassed(22, 9), 8 * time.Second, [4]uint64{32, 10, 7, 5}},
 			{"reset", datapath.Counters{Positive: 1}, 0, [4]uint64{33, 11, 7, 5}},
 		} {
-			r.Update(map[datapath.Key]datapath.Counters{cartKey: step.counters}, Clients{
-				PodOf:         func(datapath.Key) netip.Addr { return cartAddr },
-				SeesResponses: func(datapath.Key) bool { return step.name != "responses are not seen" },
-			})
+			r.updateCart(step.counters, step.name != "responses are not seen")
 			r.Update(nil, Clients{}) // an incomplete read
 			r.Sample(&Response{Client: cartAddr, Name: wire("example.com")})
 			r.advance(step.wait)
@@ -176,10 +181,7 @@ func TestUnansweredOfBusyClient(t *testing.T) {
 					} else {
 						c.Loss = datapath.LossCounters{UntimedQueries: c.Bypassed, UntimedResponses: responses}
 					}
-					r.Update(map[datapath.Key]datapath.Counters{cartKey: c}, Clients{
-						PodOf:         func(datapath.Key) netip.Addr { return cartAddr },
-						SeesResponses: func(datapath.Key) bool { return true },
-					})
+					r.updateCart(c, true)
 					r.advance(TickInterval)
 				}
 				if got := r.Totals().Node.Unanswered; got != tt.want {
@@ -219,10 +221,7 @@ func TestLossesAreCountedOnce(t *testing.T) {
 			withRecorder(t, func(t *testing.T, r *Recorder) {
 				for i, s := range steps {
 					for range s.lasts / TickInterval {
-						r.Update(map[datapath.Key]datapath.Counters{cartKey: {Loss: s.loss}}, Clients{
-							PodOf:         func(datapath.Key) netip.Addr { return cartAddr },
-							SeesResponses: func(datapath.Key) bool { return !s.unseen },
-						})
+						r.updateCart(datapath.Counters{Loss: s.loss}, !s.unseen)
 						r.advance(TickInterval)
 					}
 					if got := r.Totals().Node.Unanswered; got != s.want {
@@ -413,10 +412,7 @@ func TestRecoveredFromUntimedLosses(t *testing.T) {
 						c.Loss.Expired += s.perTick.Expired
 						c.Loss.UntimedQueries += s.perTick.UntimedQueries
 						c.Loss.UntimedResponses += s.perTick.UntimedResponses
-						r.Update(map[datapath.Key]datapath.Counters{cartKey: c}, Clients{
-							PodOf:         func(datapath.Key) netip.Addr { return cartAddr },
-							SeesResponses: func(datapath.Key) bool { return true },
-						})
+						r.updateCart(c, true)
 						r.advance(TickInterval)
 					}
 					unanswered, recovered := r.Totals().Node.Unanswered, len(r.Recovered(outageEnd)) > 0
