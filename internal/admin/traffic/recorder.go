@@ -222,7 +222,7 @@ func (r *Recorder) flush() {
 			a.lastActive = time.Now()
 			a.lastQuery = a.lastActive
 			if a.pending.Errors()+a.pending.Latency.Above(histogram.Slow) > 0 {
-				a.lastFailure = a.lastActive
+				a.failedAt(a.lastActive)
 			}
 			a.pending = Counts{}
 		}
