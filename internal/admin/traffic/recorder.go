@@ -70,7 +70,9 @@ type account struct {
 
 	created, lastActive time.Time
 	lastQuery           time.Time // when a query was last counted
-	lastFailure         time.Time // of a failed or slow query; up to countDelay after it was sent
+	// lastFailure is when a failed or slow query was last counted. An untimed loss is dated earlier,
+	// by kernelClient.lastShortfall.
+	lastFailure time.Time
 }
 
 // failedAt advances lastFailure to t, unless that is earlier.

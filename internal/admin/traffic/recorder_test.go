@@ -401,6 +401,9 @@ func TestRecoveredFromUntimedLosses(t *testing.T) {
 			{lasts: 30 * time.Second, unanswered: 600, recovered: true},
 			{perTick: loss{UntimedQueries: 100}, lasts: TickInterval, unanswered: 600, recovered: true},
 			{lasts: 6 * time.Second, unanswered: 700},
+			// The 20 s without a loss run from the burst, not from its count.
+			{perTick: answered, lasts: 12 * time.Second, unanswered: 700},
+			{perTick: answered, lasts: 4 * time.Second, unanswered: 700, recovered: true},
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -409,6 +412,7 @@ func TestRecoveredFromUntimedLosses(t *testing.T) {
 				var c datapath.Counters
 				for i, s := range steps {
 					for range s.lasts / TickInterval {
+						c.Bypassed += s.perTick.Expired + s.perTick.UntimedQueries
 						c.Loss.Expired += s.perTick.Expired
 						c.Loss.UntimedQueries += s.perTick.UntimedQueries
 						c.Loss.UntimedResponses += s.perTick.UntimedResponses
