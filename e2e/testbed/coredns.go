@@ -167,11 +167,26 @@ func (c *CoreDNS) Reload(ctx context.Context, corefile string) error {
 	ctx, cancel := context.WithTimeout(ctx, coreDNSStartTimeout)
 	defer cancel()
 	return c.Await(ctx, func() error {
-		if reloads() == before {
-			return fmt.Errorf("CoreDNS in pod %s has not reloaded:\n%s", c.pod.Name, c.Log)
+		if reloads() > before {
+			return nil
 		}
-		return nil
+		pending := fmt.Errorf("CoreDNS in pod %s has not reloaded:\n%s", c.pod.Name, c.Log)
+		return errors.Join(pending, c.wake(ctx, "udp"), c.wake(ctx, "tcp"))
 	})
+}
+
+// wake sends CoreDNS one byte from inside its pod, which is no query and is not captured.
+//
+// A reload hands the sockets to a new server, and [net.FilePacketConn] and [net.FileListener] make
+// them blocking for a moment. If the old server reads or accepts just then, the reload cannot stop
+// that server until a packet arrives. Unlike a real CoreDNS, a test's may never get one.
+func (c *CoreDNS) wake(ctx context.Context, network string) error {
+	conn, err := c.pod.Dial(ctx, network, c.pod.Endpoints()[0].String())
+	if err != nil {
+		return err
+	}
+	_, err = conn.Write([]byte{0})
+	return errors.Join(err, conn.Close())
 }
 
 // RestartUnsynced restarts CoreDNS in its pod while it cannot reach the API server, and waits until
