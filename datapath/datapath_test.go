@@ -138,24 +138,17 @@ func TestRepliesSkipBandwidthLimit(t *testing.T) {
 // A program in front of ours can keep a copy from being dropped, but never costs the response.
 func TestReplyBehindOtherAgentsProgram(t *testing.T) {
 	onNode(t, []layout{routed, bridged, withoutTCX}, func(t *testing.T, n *node) {
-		d, err := New(Config{HeartbeatTimeout: time.Hour}) // not served, so it never moves to the front
-		must(t, err)
-		defer d.Close()
-		d.links.clsact = d.links.clsact || n.layout == withoutTCX
-		d.links.grace = 0
-		must(t, d.Update(Settings{Servers: serviceIPs}), d.links.reconcile(d.settings, nil, func(int) {}))
-		d.Beat()
-
+		n.attachOnly()
 		var waits []func(int) *dns.Msg
+		var held []*Packet
 		directions := []direction{tcIngress, tcEgress}
 		for range directions {
 			waits = append(waits, n.client.query(ipv4))
-			eventually(t, "the query is intercepted", func() bool { return d.Stats().Delivered == uint64(len(waits)) })
+			held = append(held, n.hold())
 		}
 		for i, dir := range directions {
-			n.client.acceptAllFirst(dir, d.links.clsact)
-			r, _ := d.nextRecord()
-			if !d.Reply(r.packet(), pack(t, addresses(t, 1))) {
+			n.client.attachFirst(acceptAll(t), dir, n.links.clsact)
+			if !n.Reply(held[i], pack(t, addresses(t, 1))) {
 				t.Errorf("direction %d: Reply failed", dir)
 			}
 			waits[i](fromDatapath)

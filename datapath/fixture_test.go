@@ -93,7 +93,12 @@ const (
 	routed     layout = "routed"  // as Calico does
 	bridged    layout = "bridged" // as flannel does
 	withoutTCX layout = "clsact"  // routed, as on a kernel without tcx
+
+	bridgedWithoutTCX layout = "bridged-clsact"
 )
+
+func (l layout) hasBridge() bool    { return l == bridged || l == bridgedWithoutTCX }
+func (l layout) forcesClsact() bool { return l == withoutTCX || l == bridgedWithoutTCX }
 
 // node is a Datapath with real veths, a DNS pod behind DNAT, and the test as its Handler.
 type node struct {
@@ -185,7 +190,7 @@ func newNode(t *testing.T, l layout) *node {
 	)
 
 	n.dns = n.addPod(2) // always routed: DNAT between bridged pods would need br_netfilter
-	if l == bridged {
+	if l.hasBridge() {
 		n.bridge = &netlink.Bridge{LinkAttrs: netlink.LinkAttrs{
 			Name:         "cni0",
 			Flags:        net.FlagUp,
@@ -211,7 +216,7 @@ func (n *node) start() { n.startWith(0) }
 func (n *node) startWith(grace time.Duration) {
 	d, err := New(Config{HeartbeatTimeout: time.Hour})
 	must(n.t, err)
-	if n.layout == withoutTCX {
+	if n.layout.forcesClsact() {
 		d.links.clsact = true
 	}
 	d.links.grace = grace
@@ -224,6 +229,30 @@ func (n *node) startWith(grace time.Duration) {
 	})
 	n.update(Settings{Servers: serviceIPs})
 	d.Beat()
+}
+
+// attachOnly attaches a Datapath without serving it, so that its filters never move back in front
+// of another agent's. Use [node.hold] to get its packets.
+func (n *node) attachOnly() {
+	d, err := New(Config{HeartbeatTimeout: time.Hour})
+	must(n.t, err)
+	n.t.Cleanup(func() { must(n.t, d.Close()) })
+	if n.layout.forcesClsact() {
+		d.links.clsact = true
+	}
+	must(n.t, d.Update(Settings{Servers: serviceIPs}), d.links.reconcile(d.settings, nil, func(int) {}))
+	d.Beat()
+	n.Datapath = d
+}
+
+// hold waits for the next intercepted packet after [node.attachOnly].
+func (n *node) hold() *Packet {
+	var r record
+	eventually(n.t, "a packet is intercepted", func() (ok bool) {
+		r, ok = n.nextRecord()
+		return ok
+	})
+	return r.packet()
 }
 
 func (n *node) update(s Settings) {

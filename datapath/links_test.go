@@ -188,7 +188,7 @@ func TestOtherAgentsFilters(t *testing.T) {
 		must(t, netlink.QdiscDel(clsact(n.client.ifindex)))
 		n.client.awaitTC("clsact", filterName)
 
-		n.client.acceptAllFirst(tcIngress, true)
+		n.client.attachFirst(acceptAll(t), tcIngress, true)
 		n.client.awaitTC("clsact", filterName, "other")
 		must(t, n.Close())
 		n.client.awaitTC("clsact", "other")
@@ -326,11 +326,11 @@ func acceptAll(t *testing.T) *ebpf.Program {
 	return p
 }
 
-// acceptAllFirst attaches acceptAll in front of the programs on the pod's veth. As a clsact filter,
-// it has the name "other".
-func (p *pod) acceptAllFirst(dir direction, clsact bool) {
+// attachFirst attaches a program in front of those on the pod's veth. As a clsact filter, it has
+// the name "other".
+func (p *pod) attachFirst(program *ebpf.Program, dir direction, clsact bool) {
 	if !clsact {
-		other, err := new(links).attachProgram(acceptAll(p.t), p.ifindex, dir)
+		other, err := new(links).attachProgram(program, p.ifindex, dir)
 		must(p.t, err)
 		p.t.Cleanup(func() { _ = other.Close() })
 		return
@@ -339,5 +339,5 @@ func (p *pod) acceptAllFirst(dir direction, clsact bool) {
 	if dir == tcIngress {
 		attrs.Parent = netlink.HANDLE_MIN_INGRESS
 	}
-	must(p.t, netlink.FilterAdd(&netlink.BpfFilter{FilterAttrs: attrs, Fd: acceptAll(p.t).FD(), Name: "other", DirectAction: true}))
+	must(p.t, netlink.FilterAdd(&netlink.BpfFilter{FilterAttrs: attrs, Fd: program.FD(), Name: "other", DirectAction: true}))
 }
