@@ -40,6 +40,7 @@
 //
 //   - A delivered packet ends exactly once, and is reinjected at most once. A pause and
 //     [Datapath.Close] reinject those that the Handler still holds.
+//   - No frame is injected twice, wherever the node forwards it.
 //   - A query that both kube-dns and the Handler answer is counted once, with its first response.
 //     The other is dropped, unless the first is an error or truncated.
 //   - The caller writes the heartbeat, while it can keep answers fresh. Without it no query is

@@ -157,6 +157,7 @@ const (
 	programMarkMARK_COUNT_ONLY programMark = 1145510741
 	programMarkMARK_UNCOUNTED  programMark = 1145510742
 	programMarkMARK_COPY       programMark = 1145510743
+	programMarkMARK_PENDING    programMark = 16
 )
 
 type programOutcome uint32

@@ -24,8 +24,8 @@ type socket struct {
 	marked bool
 }
 
-// newSocket returns a socket whose frames carry mark. With mark 0 they skip the egress program
-// and go straight to the pod.
+// newSocket returns a socket whose frames reach the ingress program with mark. With mark 0 they
+// skip the programs and go straight to the pod.
 func newSocket(mark programMark) (*socket, error) {
 	fd, err := unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_CLOEXEC, 0) // protocol 0 receives nothing
 	if err != nil {
@@ -33,7 +33,7 @@ func newSocket(mark programMark) (*socket, error) {
 	}
 	s := &socket{file: os.NewFile(uintptr(fd), "packet"), marked: mark != 0}
 	if s.marked {
-		err = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_MARK, int(mark))
+		err = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_MARK, int(mark+programMarkMARK_PENDING))
 	} else {
 		err = unix.SetsockoptInt(fd, unix.SOL_PACKET, unix.PACKET_QDISC_BYPASS, 1)
 	}

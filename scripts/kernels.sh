@@ -166,7 +166,7 @@ tests() {
 		add "$arch" "$1" "$2"
 	else
 		add "$arch" ctguard/ctnetlink 'Kernel|Incident|LaggingProxy|GracefulDelete|ReplyInFlight|NewerFlow|Zones'
-		add "$arch" datapath 'Admission|Lease|Probe|OneAnswer|Kernel|MTU|Ifindex|Filters|ReplyBehind|Bandwidth|Reported|PodAddresses|Events|Timed|FullRing|Capabilities|Netkit'
+		add "$arch" datapath 'Admission|Lease|Probe|OneAnswer|Kernel|MTU|Ifindex|Filters|ReplyBehind|Escaped|Bandwidth|Reported|PodAddresses|Events|Timed|FullRing|Capabilities|Netkit'
 		local daemon='^TestLease|^TestCapabilities$|^TestCapture|^TestListener(TCP|LinkLocal|IPVS|Reset|BoundToDevice)$'
 		[ "$arch" != "$(go env GOHOSTARCH)" ] || daemon+='|^TestOVN$' # only the host has OVN's programs
 		add "$arch" e2e/node "$daemon"

@@ -5,20 +5,33 @@
 #include "packet.h"
 
 /* To inject a frame as if the pod had sent it, the daemon transmits it on the veth with one of
- * these marks, and dnsguard_egress redirects it to the ingress. Pods cannot do the same: the
- * mark is cleared when a packet crosses network namespaces. */
+ * these marks plus MARK_PENDING. dnsguard_egress subtracts MARK_PENDING, and redirects the frame to
+ * the ingress. Pods cannot do the same: the mark is cleared when a packet crosses network namespaces.
+ *
+ * The mark has to change so that no frame is injected twice. If another agent's program ends the
+ * ingress chain before dnsguard_ingress, a frame keeps its mark and can be forwarded to any veth. A
+ * bridge port in hairpin mode returns a copy to the same veth, where it would otherwise loop. */
 enum mark {
 	MARK_REINJECT = 0x44471b53, /* a client's packet, for the kube-proxy path */
 	MARK_REPLAY,                /* a client's SYN that the daemon has admitted */
 	MARK_COUNT_ONLY,            /* a client's query that was reinjected early: counted as bypassed, and dropped */
 	MARK_UNCOUNTED,             /* an access probe, or a query that is reinjected early */
 	MARK_COPY,                  /* a copy of a response, for packet captures: dropped; see to_pod */
+
+	/* Adding this offset sets one bit of a mark and clears another, so an agent that sets a flag of
+	 * its own in an injected frame's mark does not make the frame pending again. */
+	MARK_PENDING = 0x10,
 };
 EXPORT(enum, mark);
 
 static __always_inline int is_injected(__u32 mark)
 {
 	return mark >= MARK_REINJECT && mark <= MARK_COPY;
+}
+
+static __always_inline int is_pending(__u32 mark)
+{
+	return is_injected(mark - MARK_PENDING);
 }
 
 /* to_pod returns the verdict that delivers a response to the pod behind a veth.
