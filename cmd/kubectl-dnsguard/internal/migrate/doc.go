@@ -6,8 +6,8 @@
 // no plugins, and CoreDNS gets all queries when it fails open. The plan therefore works out how
 // each Corefile forwards each zone (routes.go), and reports the differences (compare.go). Any other
 // plugin of NodeLocal that changes answers must first move to CoreDNS. lines.go accounts for the
-// lines that change no answer. policy.go checks that pods can reach kube-dns, and removal.go has
-// the commands that remove NodeLocal.
+// lines that change no answer. policy.go checks that pods can reach kube-dns on the ports that
+// ports.go resolves. removal.go has the commands that remove NodeLocal.
 //
 // # Invariants
 //

@@ -23,32 +23,48 @@ func (p *planner) checkPolicies() {
 			"Check that they allow the kube-dns pods, not only NodeLocal's addresses.", kind)
 	}
 
-	var allowKubeDNS, allowOnlyNodeLocal, allowNeither []*networkingv1.NetworkPolicy
+	kubeDNS := p.dnsTargets(corev1.ProtocolUDP)
+	nodeLocal := target{p.daemonSet.pod(), intstr.FromInt32(dnsPort)}
+	var allowKubeDNS, unchecked, allowOnlyNodeLocal, allowNeither []*networkingv1.NetworkPolicy
 	for i := range p.policies {
 		policy := &p.policies[i]
 		if !limitsEgress(policy) {
 			continue
 		}
+		toKubeDNS := allowsAll(egressPorts(policy, p.coversKubeDNS(policy.Namespace)), kubeDNS...)
 		switch {
-		case allows(policy, p.targetPort(), p.coversKubeDNS(policy.Namespace)):
+		case toKubeDNS == allowed:
 			allowKubeDNS = append(allowKubeDNS, policy)
-		case allows(policy, dnsPort, p.coversNodeLocal):
+		case toKubeDNS == undecided:
+			unchecked = append(unchecked, policy)
+		case allowsAll(egressPorts(policy, p.coversNodeLocal), nodeLocal) == allowed:
 			allowOnlyNodeLocal = append(allowOnlyNodeLocal, policy)
 		default:
 			allowNeither = append(allowNeither, policy)
 		}
 	}
 
+	// A policy that selects no pod now may select one later.
+	for _, policy := range unchecked {
+		if selected, affected := p.countPods(policy, allowKubeDNS); selected == 0 || affected > 0 {
+			p.reportUndecided(policy)
+		}
+	}
+	mayAllowKubeDNS := slices.Concat(allowKubeDNS, unchecked)
 	for _, policy := range allowOnlyNodeLocal {
-		selected, affected := p.countPods(policy, allowKubeDNS)
-		// A policy that selects no pod now may select one later.
-		if selected == 0 || affected > 0 {
+		if selected, affected := p.countPods(policy, mayAllowKubeDNS); selected == 0 || affected > 0 {
 			p.problem("NetworkPolicy %s/%s allows DNS to NodeLocal but not to kube-dns, "+
 				"so its pods (%d found) would lose DNS. Add this to spec.egress:\n\n%s",
 				policy.Namespace, policy.Name, affected, p.egressRule())
 		}
 	}
-	p.checkIsolatedPods(allowNeither, slices.Concat(allowKubeDNS, allowOnlyNodeLocal))
+	p.checkIsolatedPods(allowNeither, slices.Concat(mayAllowKubeDNS, allowOnlyNodeLocal))
+}
+
+func (p *planner) reportUndecided(policy *networkingv1.NetworkPolicy) {
+	p.problem("NetworkPolicy %s/%s was not checked: it or the DNS Service refers to a port by name, "+
+		"and no kube-dns pod with that port was found. Include CoreDNS's running pods in the input.",
+		policy.Namespace, policy.Name)
 }
 
 // checkIsolatedPods reports the workloads that only policies without a rule for DNS select, such as
@@ -122,23 +138,22 @@ func (p *planner) checkIngress() {
 	allPods := func(peer networkingv1.NetworkPolicyPeer) bool {
 		return peer.NamespaceSelector != nil && peer.NamespaceSelector.Size() == 0 && peer.PodSelector.Size() == 0
 	}
-	restricting := ""
+	kubeDNS := p.dnsTargets(corev1.ProtocolUDP)
+	byVerdict := map[verdict]*networkingv1.NetworkPolicy{}
 	for _, policy := range p.policies {
-		if !selects(&policy, &p.dnsPods[0]) || !limitsIngress(&policy) {
-			continue
+		if selects(&policy, &p.dnsPods[0]) && limitsIngress(&policy) {
+			byVerdict[allowsAll(ingressPorts(&policy, allPods), kubeDNS...)] = &policy
 		}
-		for _, r := range policy.Spec.Ingress {
-			if ruleAllows(r.From, r.Ports, p.targetPort(), allPods) {
-				return
-			}
-		}
-		restricting = policy.Namespace + "/" + policy.Name
 	}
-	if restricting != "" {
-		p.problem("NetworkPolicy %s restricts ingress to the kube-dns pods, "+
+	switch {
+	case byVerdict[allowed] != nil: // policies are additive
+	case byVerdict[undecided] != nil:
+		p.reportUndecided(byVerdict[undecided])
+	case byVerdict[denied] != nil:
+		p.problem("NetworkPolicy %s/%s restricts ingress to the kube-dns pods, "+
 			"and pods that are not admitted would lose DNS. "+
 			"To admit all, add this to spec.ingress:\n\n- from: [namespaceSelector: {}]\n%s",
-			restricting, p.rulePorts())
+			byVerdict[denied].Namespace, byVerdict[denied].Name, p.rulePorts())
 	}
 }
 
@@ -151,12 +166,12 @@ func (p *planner) dnsSelector() map[string]string {
 	return p.dns.Spec.Selector
 }
 
-// findDNSPods finds the kube-dns pods that have an address, or else derives one from the selector.
+// findDNSPods finds the running kube-dns pods, or else derives one from the selector.
 // NodeLocal's pods may have the same labels.
 func (p *planner) findDNSPods() {
 	selector := labels.SelectorFromSet(p.dnsSelector())
 	for _, pod := range p.pods {
-		if pod.Namespace != metav1.NamespaceSystem || pod.Status.PodIP == "" {
+		if pod.Namespace != metav1.NamespaceSystem || pod.Status.PodIP == "" || finished(&pod) {
 			continue
 		}
 		if selector.Matches(labels.Set(pod.Labels)) && !p.runsNodeLocal(&pod) {
@@ -167,16 +182,6 @@ func (p *planner) findDNSPods() {
 		placeholder := metav1.ObjectMeta{Namespace: metav1.NamespaceSystem, Labels: p.dnsSelector()}
 		p.dnsPods = []corev1.Pod{{ObjectMeta: placeholder}}
 	}
-}
-
-// targetPort returns the port on which the pods of kube-dns listen.
-func (p *planner) targetPort() int32 {
-	for _, port := range p.dns.Spec.Ports {
-		if port.Protocol == corev1.ProtocolUDP && port.TargetPort.IntVal != 0 {
-			return port.TargetPort.IntVal
-		}
-	}
-	return dnsPort
 }
 
 // A peerMatcher reports whether a peer in a policy's rule covers a certain source or destination.
@@ -234,36 +239,34 @@ func selects(policy *networkingv1.NetworkPolicy, pod *corev1.Pod) bool {
 	return policy.Namespace == pod.Namespace && !pod.Spec.HostNetwork && matches(&policy.Spec.PodSelector, pod.Labels)
 }
 
-// allows reports whether a policy allows UDP to a port of a matching peer.
-func allows(policy *networkingv1.NetworkPolicy, port int32, to peerMatcher) bool {
-	return slices.ContainsFunc(policy.Spec.Egress, func(r networkingv1.NetworkPolicyEgressRule) bool {
-		return ruleAllows(r.To, r.Ports, port, to)
-	})
-}
-
-// ruleAllows is allows for a single rule. Empty lists of peers or ports match everything.
-func ruleAllows(
-	peers []networkingv1.NetworkPolicyPeer, ports []networkingv1.NetworkPolicyPort, port int32, match peerMatcher,
-) bool {
-	matchPort := func(q networkingv1.NetworkPolicyPort) bool { return isPort(q, port) }
-	peerAllowed := len(peers) == 0 || slices.ContainsFunc(peers, match)
-	portAllowed := len(ports) == 0 || slices.ContainsFunc(ports, matchPort)
-	return peerAllowed && portAllowed
-}
-
-// isPort reports whether q covers a UDP port, whose name is assumed to be "dns".
-func isPort(q networkingv1.NetworkPolicyPort, port int32) bool {
-	switch {
-	case q.Protocol == nil || *q.Protocol != corev1.ProtocolUDP: // TCP is the default
-		return false
-	case q.Port == nil:
-		return true
-	case q.Port.Type == intstr.String:
-		return q.Port.StrVal == "dns"
-	case q.EndPort != nil:
-		return q.Port.IntVal <= port && port <= *q.EndPort
+// egressPorts returns the ports that a policy allows to a matching peer.
+func egressPorts(policy *networkingv1.NetworkPolicy, to peerMatcher) (ports []networkingv1.NetworkPolicyPort) {
+	for _, r := range policy.Spec.Egress {
+		ports = append(ports, peerPorts(r.To, r.Ports, to)...)
 	}
-	return q.Port.IntVal == port
+	return ports
+}
+
+// ingressPorts returns the ports that a policy allows from a matching peer.
+func ingressPorts(policy *networkingv1.NetworkPolicy, from peerMatcher) (ports []networkingv1.NetworkPolicyPort) {
+	for _, r := range policy.Spec.Ingress {
+		ports = append(ports, peerPorts(r.From, r.Ports, from)...)
+	}
+	return ports
+}
+
+// peerPorts returns the ports of a rule if it has a matching peer. Empty lists of peers or ports
+// match everything, but only UDP is checked.
+func peerPorts(
+	peers []networkingv1.NetworkPolicyPeer, ports []networkingv1.NetworkPolicyPort, match peerMatcher,
+) []networkingv1.NetworkPolicyPort {
+	switch {
+	case len(peers) > 0 && !slices.ContainsFunc(peers, match):
+		return nil
+	case len(ports) == 0:
+		return []networkingv1.NetworkPolicyPort{{Protocol: new(corev1.ProtocolUDP)}}
+	}
+	return ports
 }
 
 // matches reports whether a selector matches labels. A nil selector matches everything.
@@ -310,8 +313,4 @@ func (p *planner) egressRule() string {
     - namespaceSelector: {matchLabels: {%s: %s}}
       podSelector: {matchLabels: {%s}}
 %s`, corev1.LabelMetadataName, metav1.NamespaceSystem, strings.Join(pairs, ", "), p.rulePorts())
-}
-
-func (p *planner) rulePorts() string {
-	return fmt.Sprintf("  ports: [{port: %d, protocol: UDP}, {port: %[1]d, protocol: TCP}]", p.targetPort())
 }
