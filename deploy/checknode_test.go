@@ -55,6 +55,13 @@ func TestCheckNodeScript(t *testing.T) {
 			want:          "passed   Cilium's DNS rules\npassed   Cilium's toFQDNs\n\ndnsguard: \nmode: serving, beside Cilium\n",
 			createsObject: true,
 		},
+		"status will report the denied pods": {
+			want: "'kubectl dnsguard status' can report problems and exit with 1", createsObject: true,
+		},
+		"the lease is longer than assumed": {
+			patterns: `*"exec served"*nslookup*stable*) if [ -e restrict ]; then rcode REFUSED; else address; fi ;;`,
+			exitCode: 1, want: "longer than 30 s, run this again with --lease SECONDS.\nOtherwise turn the cache off", createsObject: true,
+		},
 		"Cilium's rules are evaded": {
 			patterns: `*"exec served"*nslookup*stable*) if [ -e deny ]; then lost; else address; fi ;;`,
 			exitCode: 1, want: "SECURITY.md", createsObject: true,

@@ -583,10 +583,14 @@ findings: $findings
 $node_info
 ---- end of report ----
 
+If your cluster enforces NetworkPolicies, 'kubectl dnsguard status' can report problems and exit with 1 for
+about a minute, because this script denies DNS to its own pods. Ignore findings about $namespace.
+
 X
 	if $policy_violated; then
-		echo "A denied pod was answered. Unless you have turned intercept.access.check off, turn the cache off."
-		echo "Do not open an issue, but report this privately: $project/blob/main/SECURITY.md"
+		echo "A denied pod was answered. That is expected if you have turned intercept.access.check off."
+		echo "If intercept.access.lease is longer than $lease s, run this again with --lease SECONDS."
+		echo "Otherwise turn the cache off, and report this privately, not in an issue: $project/blob/main/SECURITY.md"
 	else
 		echo "The report does not identify your cluster. Whatever the result, please send it to us:"
 		echo "$project/issues/new?template=platform.yml"
