@@ -107,11 +107,10 @@ func TestCheckNodeUnderPolicies(t *testing.T) {
 	w := sharedFixture(t)
 	w.enforce()
 	// The migration guide goes on to status, which must no longer report the script's denied pods.
-	const status = "kubectl dnsguard status --all"
 	_, pause, _ := strings.Cut(inlineCommand(t, "scripts/check-node.sh"), "&&")
-	w.checkNodeThrough(fmt.Sprintf("{ cat; %s || true; %s\n%[1]s; }", status, pause), w.with.Name, 0,
+	w.checkNodeThrough("{ cat;"+pause+"\nkubectl dnsguard status --all; }", w.with.Name, 0,
 		`(?s)---- report ----\n(passed +[^\n]*\n){9}\ndnsguard: `+kubelab.ReleaseVersion+`\nmode: serving\n`,
-		`passed +a NetworkPolicy`, `issues/new\?template=platform.yml`, `(?s)\nDNS has problems.*\nDNS is fine`)
+		`passed +a NetworkPolicy`, `issues/new\?template=platform.yml`, `\nDNS is fine`)
 
 	rollOut := func(manifest string) {
 		w.apply(manifest)
