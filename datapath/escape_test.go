@@ -125,12 +125,12 @@ func TestEscapedCopyIsNotCounted(t *testing.T) {
 		must(t, netlink.LinkSetHairpin(device(n.client.ifindex), true))
 		must(t, n.service.SetEndpoints(n.addPod(4).endpoints()...)) // it has no DNS server
 		n.attachOnly()
+		arrived := n.client.listen(ipv4) // first, or the query could get clientPort as its source port
 		n.client.query(ipv4)
 		n.Reinject(n.hold(), ReasonUpstream)
 		eventually(t, "the query is bypassed", func() bool { return n.Stats().Bypassed == 1 })
 
 		injected := n.letEscape(n.client)
-		arrived := n.client.listen(ipv4)
 		must(t, n.copySocket.send(n.client.ifindex, n.client.response(ipv4, pack(t, addresses(t, 1)))))
 		eventually(t, "the copy arrives", func() bool { return arrived() || injected() > 1 })
 		if counted := n.Stats().BypassResponses[fromDatapath]; counted != 0 || injected() != 1 {
