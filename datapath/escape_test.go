@@ -4,7 +4,6 @@ package datapath
 
 import (
 	"fmt"
-	"net"
 	"net/netip"
 	"testing"
 	"time"
@@ -20,9 +19,9 @@ import (
 
 var bridgeLayouts = []layout{bridged, bridgedWithoutTCX}
 
-// letEscape attaches a program that ends the ingress chain of the pods' veths. The returned
+// letEscape attaches a program that ends the ingress chain of the pod's veth. The returned
 // function reports how many marked frames the program has seen.
-func (n *node) letEscape(pods ...*pod) (injected func() int) {
+func (n *node) letEscape(p *pod) (injected func() int) {
 	counter, err := ebpf.NewMap(&ebpf.MapSpec{Type: ebpf.Array, KeySize: 4, ValueSize: 8, MaxEntries: 1})
 	must(n.t, err)
 	const markOffset = 8 // in struct __sk_buff
@@ -37,9 +36,7 @@ func (n *node) letEscape(pods ...*pod) (injected func() int) {
 	}})
 	must(n.t, err)
 	n.t.Cleanup(func() { must(n.t, program.Close(), counter.Close()) })
-	for _, p := range pods {
-		p.attachFirst(program, tcIngress, n.links.clsact)
-	}
+	p.attachFirst(program, tcIngress, n.links.clsact)
 	return func() int {
 		var count uint64
 		must(n.t, counter.Lookup(uint32(0), &count))
@@ -49,15 +46,12 @@ func (n *node) letEscape(pods ...*pod) (injected func() int) {
 
 // listen opens clientPort in the pod. The returned function reports whether a datagram has arrived.
 func (p *pod) listen(f family) (arrived func() bool) {
-	var conn *net.UDPConn
-	must(p.t, p.Do(func() (err error) {
-		conn, err = net.ListenUDP("udp", net.UDPAddrFromAddrPort(netip.AddrPortFrom(f.host(p.host), clientPort)))
-		return err
-	}))
+	conn, err := p.ListenPacket(p.t.Context(), "udp", netip.AddrPortFrom(f.host(p.host), clientPort).String())
+	must(p.t, err)
 	p.t.Cleanup(func() { _ = conn.Close() })
 	return func() bool {
 		must(p.t, conn.SetReadDeadline(time.Now().Add(10*time.Millisecond)))
-		_, err := conn.Read(make([]byte, 1))
+		_, _, err := conn.ReadFrom(make([]byte, 1))
 		return err == nil
 	}
 }

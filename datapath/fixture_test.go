@@ -210,15 +210,21 @@ func newNode(t *testing.T, l layout) *node {
 
 func port53(a netip.Addr) netip.AddrPort { return netip.AddrPortFrom(a, dnsPort) }
 
-// start starts a Datapath that does not fail open merely because the machine is busy.
-func (n *node) start() { n.startWith(0) }
-
-func (n *node) startWith(grace time.Duration) {
-	d, err := New(Config{HeartbeatTimeout: time.Hour})
+// newDatapath returns a Datapath that attaches its programs as the layout requires.
+func (n *node) newDatapath(cfg Config) *Datapath {
+	d, err := New(cfg)
 	must(n.t, err)
 	if n.layout.forcesClsact() {
 		d.links.clsact = true
 	}
+	return d
+}
+
+// start starts a Datapath that does not fail open merely because the machine is busy.
+func (n *node) start() { n.startWith(0) }
+
+func (n *node) startWith(grace time.Duration) {
+	d := n.newDatapath(Config{HeartbeatTimeout: time.Hour})
 	d.links.grace = grace
 	n.Datapath = d
 	served := make(chan error, 1)
@@ -234,12 +240,8 @@ func (n *node) startWith(grace time.Duration) {
 // attachOnly attaches a Datapath without serving it, so that its filters never move back in front
 // of another agent's. Use [node.hold] to get its packets.
 func (n *node) attachOnly() {
-	d, err := New(Config{HeartbeatTimeout: time.Hour})
-	must(n.t, err)
+	d := n.newDatapath(Config{HeartbeatTimeout: time.Hour})
 	n.t.Cleanup(func() { must(n.t, d.Close()) })
-	if n.layout.forcesClsact() {
-		d.links.clsact = true
-	}
 	must(n.t, d.Update(Settings{Servers: serviceIPs}), d.links.reconcile(d.settings, nil, func(int) {}))
 	d.Beat()
 	n.Datapath = d

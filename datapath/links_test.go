@@ -51,10 +51,9 @@ func (p *pod) addIngressQdisc() error {
 // The veth is replaced between two reconciliations, by one with the same name, MAC and index.
 func TestReusedIfindex(t *testing.T) {
 	onNode(t, []layout{routed, withoutTCX}, func(t *testing.T, n *node) {
-		d, err := New(Config{})
-		must(t, err)
+		d := n.newDatapath(Config{})
 		defer d.Close()
-		d.links.clsact, d.links.grace = d.links.clsact || n.layout == withoutTCX, 0
+		d.links.grace = 0
 		must(t, d.Update(Settings{Servers: serviceIPs}))
 		var removed []int
 		reconcile := func() {
@@ -159,9 +158,7 @@ func cpuTime(t *testing.T) time.Duration {
 
 func TestLeftoverFilters(t *testing.T) {
 	onNode(t, []layout{withoutTCX}, func(t *testing.T, n *node) {
-		killed, err := New(Config{})
-		must(t, err)
-		killed.links.clsact = true
+		killed := n.newDatapath(Config{})
 		must(t, killed.Update(Settings{Servers: serviceIPs}))
 		leave := func() {
 			must(t, killed.links.attachPrograms(&veth{Link: Link{Index: n.client.ifindex}}))
