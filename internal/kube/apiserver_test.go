@@ -318,6 +318,11 @@ func (a *apiServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	if q.Get("watch") != "" {
+		// Since Go 1.27, a client that closes an HTTP/1 body drains it to reuse the connection. That
+		// waits for a mutex which the watch's reader holds, and so stops synctest's clock.
+		if r.ProtoMajor == 1 {
+			w.Header().Set("Connection", "close")
+		}
 		a.watch(r.Context(), out, q, resource, wanted)
 		return
 	}
