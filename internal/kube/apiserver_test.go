@@ -113,7 +113,12 @@ func startAPI(t *testing.T) *apiServer {
 
 // config returns a client configuration for the server.
 func (a *apiServer) config() *rest.Config {
-	c := &rest.Config{Host: "http://api.test", Dial: a.dial, UserAgent: "dnsguard/test"}
+	c := &rest.Config{
+		Host:      "http://api.test",
+		Dial:      a.dial,
+		Proxy:     http.ProxyURL(nil), // ignore HTTP_PROXY and HTTPS_PROXY
+		UserAgent: "dnsguard/test",
+	}
 	if a.tls != nil {
 		c.Host = "https://api.test"
 		c.Insecure = true
