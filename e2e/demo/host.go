@@ -26,7 +26,7 @@ func (l level) omitted() string {
 	return [...]string{
 		onLoopback: "Without network namespaces, the conntrack guard and the eBPF datapath are left out: " +
 			`run "sudo make demo" on a host or in a privileged container.`,
-		withoutEBPF: `The eBPF datapath is left out: run "sudo make demo", on Linux 5.10 or later.`,
+		withoutEBPF: `The eBPF datapath is left out: run "sudo make demo", on Linux 5.14 or later.`,
 		withEBPF:    "",
 	}[l]
 }
@@ -36,7 +36,7 @@ func currentLevel(exe string) level {
 	if testbed.Available() != nil || !canMount(exe) {
 		return onLoopback
 	}
-	if !testbed.CanLoadEBPF() {
+	if testbed.InterceptionAvailable() != nil {
 		return withoutEBPF
 	}
 	return withEBPF

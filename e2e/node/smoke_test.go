@@ -4,12 +4,20 @@ package node
 
 import (
 	"testing"
+
+	"github.com/dnsguard/dnsguard/e2e/testbed"
+	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
 // TestSmoke is the one test here that `make test` runs. It needs no program other
 // than dnsguard, and checks the cache and the conntrack guard once.
 func TestSmoke(t *testing.T) {
 	t.Parallel()
+	testenv.Require(t)
+	if err := testbed.InterceptionAvailable(); err != nil {
+		testenv.Missing(t, err)
+	}
+
 	n := newNode(t)
 	n.setEndpoints(n.dns[0])
 	must(t, n.query(n.pod.Namespace, "udp", clusterIP4, cachedName))

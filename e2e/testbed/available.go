@@ -6,10 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
-
-	"github.com/cilium/ebpf"
-	"github.com/cilium/ebpf/features"
-	"github.com/cilium/ebpf/rlimit"
 )
 
 // ErrUnavailable means that this host cannot run a testbed.
@@ -23,13 +19,6 @@ func Available() error {
 		return fmt.Errorf("%w: %w", ErrUnavailable, err)
 	}
 	return nil
-}
-
-// CanLoadEBPF reports whether this process may load programs like the datapath's, which it cannot
-// in a user namespace.
-func CanLoadEBPF() bool {
-	_ = rlimit.RemoveMemlock() // needed only before Linux 5.11 (commit 97306be45fbe)
-	return features.HaveProgramType(ebpf.SchedCLS) == nil && features.HaveMapType(ebpf.RingBuf) == nil
 }
 
 func probe() (err error) {
