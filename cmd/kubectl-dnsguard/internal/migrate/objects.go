@@ -183,20 +183,27 @@ func (o *Objects) files(match func(corev1.ConfigMap) bool) map[string]string {
 	return files
 }
 
-// dnsService returns the cluster's DNS Service, or the zero value. NodeLocal's upstream
-// Service and headless metrics Services carry the same label.
-func (o *Objects) dnsService() (found corev1.Service) {
-	for _, s := range o.services {
-		if s.Namespace != metav1.NamespaceSystem {
-			continue
-		}
-		labeled := s.Labels["k8s-app"] == "kube-dns"
-		candidate := labeled && !strings.HasSuffix(s.Name, "-upstream") && len(clusterIPs(s)) > 0
-		if s.Name == "kube-dns" || (candidate && found.Name == "") {
-			found = s
+// dnsService returns the cluster's DNS Service, or the zero value.
+func (o *Objects) dnsService() corev1.Service {
+	for _, match := range []func(corev1.Service) bool{ // in order of preference
+		func(s corev1.Service) bool { return s.Name == "kube-dns" },
+		func(s corev1.Service) bool { return s.Labels["k8s-app"] == "kube-dns" && isNameserver(s) },
+		func(s corev1.Service) bool { return s.Labels["k8s-app"] == "coredns" && isNameserver(s) }, // CoreDNS's chart
+	} {
+		for _, s := range o.services {
+			if s.Namespace == metav1.NamespaceSystem && match(s) {
+				return s
+			}
 		}
 	}
-	return found
+	return corev1.Service{}
+}
+
+// isNameserver reports whether a Service can be the pods' nameserver. NodeLocal's upstream Service
+// and Services for metrics have the same label as the DNS Service.
+func isNameserver(s corev1.Service) bool {
+	isDNS := func(p corev1.ServicePort) bool { return p.Port == dnsPort && p.Protocol == corev1.ProtocolUDP }
+	return slices.ContainsFunc(s.Spec.Ports, isDNS) && len(clusterIPs(s)) > 0 && !strings.HasSuffix(s.Name, "-upstream")
 }
 
 // flag returns the value of a command-line flag of the DaemonSet's containers, or "true" if it has
