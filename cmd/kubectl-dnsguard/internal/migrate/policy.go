@@ -16,7 +16,7 @@ import (
 
 // checkPolicies reports the NetworkPolicies that allow DNS to NodeLocal but not to
 // kube-dns. Policies are additive, so one passes if each of its pods has another that
-// allows kube-dns.
+// allows kube-dns. DNS servers need no such policy, because they query only their upstreams.
 func (p *planner) checkPolicies() {
 	for _, kind := range sortedSet(p.otherPolicies) {
 		p.problem("Policies of kind %s were not analyzed. "+
@@ -28,7 +28,7 @@ func (p *planner) checkPolicies() {
 	var allowKubeDNS, unchecked, allowOnlyNodeLocal, allowNeither []*networkingv1.NetworkPolicy
 	for i := range p.policies {
 		policy := &p.policies[i]
-		if !limitsEgress(policy) {
+		if !limitsEgress(policy) || p.isDNSServer(futurePod(policy)) {
 			continue
 		}
 		toKubeDNS := allowsAll(egressPorts(policy, p.coversKubeDNS(policy.Namespace)), kubeDNS...)
@@ -86,12 +86,7 @@ func (p *planner) checkIsolatedPods(denying, others []*networkingv1.NetworkPolic
 		}
 	}
 	for _, policy := range denying {
-		// A workload that is scaled to zero would have at least the labels that the policy names.
-		future := corev1.Pod{ObjectMeta: metav1.ObjectMeta{
-			Namespace: policy.Namespace,
-			Labels:    policy.Spec.PodSelector.MatchLabels,
-		}}
-		if selected, _ := p.countPods(policy, nil); selected == 0 && !anySelects(others, &future) {
+		if selected, _ := p.countPods(policy, nil); selected == 0 && !anySelects(others, futurePod(policy)) {
 			add(policy.Namespace, policy.Namespace+" future pods of networkpolicy/"+policy.Name)
 		}
 	}
@@ -111,12 +106,19 @@ func (p *planner) checkIsolatedPods(denying, others []*networkingv1.NetworkPolic
 // maxIsolatedWorkloads limits the list for each namespace, where one policy usually repairs all.
 const maxIsolatedWorkloads = 5
 
+// futurePod returns a pod with the labels that a policy requires. A workload that is scaled to zero
+// would have at least those.
+func futurePod(policy *networkingv1.NetworkPolicy) *corev1.Pod {
+	required, _ := metav1.LabelSelectorAsMap(&policy.Spec.PodSelector) // stops at an expression such as NotIn
+	return &corev1.Pod{ObjectMeta: metav1.ObjectMeta{Namespace: policy.Namespace, Labels: required}}
+}
+
 func anySelects(policies []*networkingv1.NetworkPolicy, pod *corev1.Pod) bool {
 	return slices.ContainsFunc(policies, func(policy *networkingv1.NetworkPolicy) bool { return selects(policy, pod) })
 }
 
-// countPods returns how many pods a policy selects, and how many of them none of the others
-// selects.
+// countPods returns how many pods a policy selects, and how many of them are DNS clients that
+// none of the others selects.
 func (p *planner) countPods(
 	policy *networkingv1.NetworkPolicy, others []*networkingv1.NetworkPolicy,
 ) (selected, exclusive int) {
@@ -125,7 +127,7 @@ func (p *planner) countPods(
 			continue
 		}
 		selected++
-		if !anySelects(others, &pod) {
+		if !p.isDNSServer(&pod) && !anySelects(others, &pod) {
 			exclusive++
 		}
 	}

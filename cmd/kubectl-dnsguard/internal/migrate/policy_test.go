@@ -117,3 +117,32 @@ spec: {%s}
 		})
 	}
 }
+
+// As on Gardener, CoreDNS listens on 8053, and a policy lets it reach its own upstreams on port 53.
+func TestPolicyOfDNSServers(t *testing.T) {
+	const (
+		ownPods  = "podSelector: {matchExpressions: [{key: k8s-app, operator: In, values: [kube-dns]}]}, "
+		upstream = "egress: [ports: [{port: 53, protocol: UDP}]]"
+	)
+	running := withPorts(udpTo("8053"), listensOn("dns", 8053))
+	noPods := withPorts(udpTo("8053"))
+	withClient := running
+	withClient.more += "---\n{kind: Pod, metadata: {namespace: kube-system, name: client}}\n"
+	for name, tt := range map[string]struct {
+		cluster
+		namespace, spec string
+		want            []string
+	}{
+		"its own pods":               {withClient, "kube-system", ownPods + upstream, nil},
+		"its own pods, none found":   {noPods, "kube-system", ownPods + upstream, nil},
+		"no egress, none found":      {noPods, "kube-system", ownPods, nil},
+		"all pods, only CoreDNS":     {running, "kube-system", upstream, nil},
+		"all pods, also a client":    {withClient, "kube-system", upstream, []string{"(1 found) would lose DNS"}},
+		"all pods, none found":       {noPods, "kube-system", upstream, []string{"(0 found) would lose DNS"}},
+		"its label, other namespace": {running, "shop", ownPods + upstream, []string{"(0 found) would lose DNS"}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			wantProblems(t, tt.withPolicy(tt.namespace, "policyTypes: [Egress], "+tt.spec).plan(t), tt.want)
+		})
+	}
+}
