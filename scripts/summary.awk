@@ -37,7 +37,7 @@ action == "run" { state[id] = "unfinished" }
 action == "fail" { state[id] = "failed" }
 action == "pass" || action == "skip" { delete state[id] }
 
-# The messages of testenv.Inconclusive and testenv.Missing.
+# The messages of testenv.Inconclusive and hostenv.Missing.
 output ~ /^ *[^ ]+: inconclusive: / { inconclusive[id] = "inconclusive" }
 output ~ /^ *[^ ]+: inconclusive, with failures: / { inconclusive[id] = "inconclusive, with failures" }
 output ~ /^ *[^ ]+: missing: / {

@@ -15,6 +15,8 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"testing"
@@ -22,6 +24,7 @@ import (
 
 	"github.com/miekg/dns"
 
+	"github.com/dnsguard/dnsguard/e2e/testbed/hostenv"
 	"github.com/dnsguard/dnsguard/internal/admin"
 	"github.com/dnsguard/dnsguard/internal/cli"
 	"github.com/dnsguard/dnsguard/resolver"
@@ -40,11 +43,12 @@ func writeFile(t *testing.T, name, text string) string {
 }
 
 // freeAddr returns a random address in 127.0.0.0/8. A free port on 127.0.0.1 could be
-// taken before the daemon binds it.
+// taken before the daemon binds it. The port is below the ephemeral range, and above those on which
+// another DNS server may have bound all addresses.
 func freeAddr() netip.AddrPort {
 	host := rand.Uint32()
 	last := 2 + byte(host)&0x7f // never 127.0.0.1 or the broadcast address
-	return netip.AddrPortFrom(netip.AddrFrom4([4]byte{127, byte(host >> 16), byte(host >> 8), last}), 5300)
+	return netip.AddrPortFrom(netip.AddrFrom4([4]byte{127, byte(host >> 16), byte(host >> 8), last}), 25300)
 }
 
 // startUpstream serves one address record for every name.
@@ -111,7 +115,7 @@ func start(t *testing.T, upstream netip.AddrPort, more ...string) *running {
 		log:     new(lines),
 		listen:  freeAddr(),
 		http:    freeAddr().String(),
-		control: filepath.Join(t.TempDir(), "control.sock"),
+		control: filepath.Join(hostenv.SocketDir(t), "control.sock"),
 		code:    make(chan int, 1),
 	}
 	r.file = writeFile(t, "config.yaml", r.configuration(r.listen, upstream, strings.Join(more, "\n")))
@@ -137,7 +141,7 @@ func (r *running) configuration(listen, upstream netip.AddrPort, more string) st
 	}
 	return fmt.Sprintf(`listen: [%v]
 http: %q
-control: %s
+control: %q
 upstreams: [{zones: [., cluster.local, in-addr.arpa, ip6.arpa], servers: [%v]}]
 log: {format: text}
 %s`, listen, r.http, r.control, upstream, more)
@@ -337,15 +341,16 @@ func TestStartErrors(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer held.Close()
+	foreign := netip.MustParseAddrPort("192.0.2.77:5353")
 	free := func() string { return freeAddr().String() }
 	empty := writeFile(t, "resolv.conf", "search example.com\n# nameserver 192.0.2.1\n")
 	tests := map[string]struct {
 		args []string
 		want []string
 	}{
-		"address not local":    {[]string{"--listen=192.0.2.77:5353"}, []string{"192.0.2.77:5353", "on no interface of this host"}},
+		"address not local":    {[]string{"--listen=" + foreign.String()}, []string{foreign.String(), "on no interface of this host"}},
 		"port in use":          {[]string{"--listen=" + held.LocalAddr().String()}, []string{held.LocalAddr().String(), "another process"}},
-		"no nameservers":       {[]string{"--listen=" + free(), "--upstreams=[{zones: [.], servers: [" + empty + "]}]"}, []string{empty, "no nameservers"}},
+		"no nameservers":       {[]string{"--listen=" + free(), "--upstreams=[{zones: [.], servers: [" + strconv.Quote(empty) + "]}]"}, []string{empty, "no nameservers"}},
 		"no such resolv.conf":  {[]string{"--listen=" + free(), "--upstreams=[{zones: [.], servers: [/nonexistent]}]"}, []string{"/nonexistent"}},
 		"forwards to itself":   {[]string{"--listen=127.0.0.1:5399", "--upstreams=[{zones: [.], servers: ['127.0.0.1:5399']}]"}, []string{"127.0.0.1:5399"}},
 		"unspecified, to self": {[]string{"--listen=0.0.0.0:5399", "--upstreams=[{zones: [.], servers: ['127.0.0.1:5399']}]"}, []string{"127.0.0.1:5399", "loop"}},
@@ -353,7 +358,10 @@ func TestStartErrors(t *testing.T) {
 	}
 	for name, tt := range tests {
 		t.Run(name, func(t *testing.T) {
-			args := []string{"run", "--control=" + filepath.Join(t.TempDir(), "control.sock"), "--http="}
+			if slices.Contains(tt.want, foreign.String()) {
+				hostenv.RequireNoAddr(t, foreign.Addr())
+			}
+			args := []string{"run", "--control=" + filepath.Join(hostenv.SocketDir(t), "control.sock"), "--http="}
 			if !strings.Contains(strings.Join(tt.args, " "), "--upstreams") {
 				args = append(args, fmt.Sprintf("--upstreams=[{zones: [.], servers: ['%v']}]", up))
 			}

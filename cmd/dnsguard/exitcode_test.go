@@ -3,19 +3,21 @@
 package main
 
 import (
+	"fmt"
 	"net"
 	"net/http"
 	"path/filepath"
 	"strings"
 	"testing"
 
+	"github.com/dnsguard/dnsguard/e2e/testbed/hostenv"
 	"github.com/dnsguard/dnsguard/internal/cli"
 )
 
 // fakeDaemon returns a control socket that gives the same response to every request.
 func fakeDaemon(t *testing.T, status int, text string) string {
 	t.Helper()
-	l, err := new(net.ListenConfig).Listen(t.Context(), "unix", filepath.Join(t.TempDir(), "sock"))
+	l, err := new(net.ListenConfig).Listen(t.Context(), "unix", filepath.Join(hostenv.SocketDir(t), "sock"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -28,7 +30,7 @@ func fakeDaemon(t *testing.T, status int, text string) string {
 
 // Usage errors, daemon errors and a missing daemon have different exit codes.
 func TestDaemonCommands(t *testing.T) {
-	missing := filepath.Join(t.TempDir(), "none")
+	missing := filepath.Join(hostenv.SocketDir(t), "none")
 	for name, tt := range map[string]struct {
 		control string
 		args    []string
@@ -55,13 +57,23 @@ func TestDaemonCommands(t *testing.T) {
 // Rules are printed without a cluster; a missing ClusterIP is reported with the remedy.
 func TestRules(t *testing.T) {
 	args := []string{"rules", "--kubernetes.source=api", "--intercept.mode=cluster-ip", "--listen=169.254.20.10"}
-	t.Setenv("KUBE_DNS_SERVICE_HOST", "")
 	if code, _, err := runCLI(t, args...); code != cli.ExitFailure || !strings.Contains(err, "KUBE_DNS_SERVICE_HOST=ADDRESS") {
 		t.Errorf("code %d: %s", code, err)
 	}
 	t.Setenv("KUBE_DNS_SERVICE_HOST", "10.96.0.10")
 	code, out, err := runCLI(t, args...)
-	if code != cli.ExitOK || !strings.Contains(out, "port 53 of [169.254.20.10 10.96.0.10]") || !strings.Contains(out, "table inet dnsguard-fail-open") {
+	if code != cli.ExitOK || !strings.Contains(out, "table inet dnsguard-fail-open") {
 		t.Errorf("code %d: %s\n%s", code, err, out)
 	}
+
+	t.Run("redirection", func(t *testing.T) {
+		for _, name := range []string{"cilium_host", "bpfin.cali"} {
+			if _, err := net.InterfaceByName(name); err == nil {
+				hostenv.Missing(t, fmt.Errorf("a host without an eBPF dataplane; this one has the interface %s", name))
+			}
+		}
+		if want := "port 53 of [169.254.20.10 10.96.0.10]"; !strings.Contains(out, want) {
+			t.Errorf("no %q in:\n%s", want, out)
+		}
+	})
 }

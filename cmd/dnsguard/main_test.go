@@ -8,8 +8,14 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/dnsguard/dnsguard/e2e/testbed/hostenv"
 	"github.com/dnsguard/dnsguard/internal/cli"
 )
+
+func TestMain(m *testing.M) {
+	hostenv.UnsetClusterVariables()
+	m.Run()
+}
 
 // runCLI runs a command line and returns what it printed.
 func runCLI(t *testing.T, args ...string) (code int, out, err string) {

@@ -8,6 +8,8 @@ import (
 	"os/exec"
 	"path/filepath"
 	"testing"
+
+	"github.com/dnsguard/dnsguard/e2e/testbed/hostenv"
 )
 
 // Go ends a process that writes to a broken standard output, so this daemon needs its own.
@@ -16,7 +18,7 @@ func TestQueryLogReaderExits(t *testing.T) {
 	if file := os.Getenv(variable); file != "" {
 		os.Exit(execute(context.Background(), os.Stdout, os.Stderr, []string{"run", "--config", file, "--log.queries=all"}))
 	}
-	r := &running{t: t, log: new(lines), listen: freeAddr(), http: freeAddr().String(), control: filepath.Join(t.TempDir(), "control.sock"), code: make(chan int, 1)}
+	r := &running{t: t, log: new(lines), listen: freeAddr(), http: freeAddr().String(), control: filepath.Join(hostenv.SocketDir(t), "control.sock"), code: make(chan int, 1)}
 	cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^"+t.Name()+"$")
 	cmd.Env = append(os.Environ(), variable+"="+writeFile(t, "config.yaml", r.configuration(r.listen, startUpstream(t, "192.0.2.1"), "")))
 	cmd.Stderr = r.log

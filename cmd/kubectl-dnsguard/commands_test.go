@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -135,10 +136,10 @@ func TestChoiceOfPods(t *testing.T) {
 
 func TestBadInput(t *testing.T) {
 	t.Setenv("KUBECONFIG", writeFile(t, "empty", ""))
-	t.Setenv("KUBERNETES_SERVICE_HOST", "")
 	noPlugin := writeFile(t, "exec", `{current-context: c, contexts: [{name: c, context: {cluster: c, user: u}}],
 users: [{name: u, user: {exec: {apiVersion: client.authentication.k8s.io/v1, command: no-such-login, interactiveMode: Never}}}],
 clusters: [{name: c, cluster: {server: "https://127.0.0.1:1"}}]}`)
+	t.Chdir(filepath.Dir(noPlugin)) // the lines are split at spaces, which TMPDIR may contain
 	for name, tt := range map[string]struct {
 		line, forbidden string
 		daemon          program
@@ -150,7 +151,7 @@ clusters: [{name: c, cluster: {server: "https://127.0.0.1:1"}}]}`)
 		"missing kubeconfig":  {line: "top --all --kubeconfig=/nonexistent", code: 3, want: "check --kubeconfig"},
 		"unknown context":     {line: "top --all --context=x", code: 3, want: `"x" does not exist; check --kubeconfig, $KUBECONFIG and --context`},
 		"no API server":       {line: "top --all --server=https://127.0.0.1:1", code: 3, want: "cannot reach the API server https://127.0.0.1:1"},
-		"no login plugin":     {line: "top --all --kubeconfig=" + noPlugin, code: 3, want: "no-such-login not found; check --context, and that kubectl works"},
+		"no login plugin":     {line: "top --all --kubeconfig=" + filepath.Base(noPlugin), code: 3, want: "no-such-login not found; check --context, and that kubectl works"},
 		"expired token":       {line: "top --all --token=old", code: 3, want: "log in to the cluster again"},
 		"may not list pods":   {line: "status --all", forbidden: "pods", code: 3, want: `resource "pods"; ask a cluster administrator`},
 		"may not get the pod": {line: "log --pod shop/cart", forbidden: "pods", code: 3, want: `resource "pods"; ask a cluster administrator`},

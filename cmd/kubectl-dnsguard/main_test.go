@@ -8,9 +8,12 @@ import (
 	"testing"
 
 	"k8s.io/klog/v2"
+
+	"github.com/dnsguard/dnsguard/e2e/testbed/hostenv"
 )
 
 func TestMain(m *testing.M) {
+	hostenv.UnsetClusterVariables()
 	klog.SetSlogLogger(slog.New(slog.DiscardHandler)) // the fake API server logs each connection that it closes
 	m.Run()
 }

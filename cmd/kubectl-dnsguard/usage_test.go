@@ -35,7 +35,6 @@ func TestUsageErrors(t *testing.T) {
 // Every example in the help must work, or get as far as connecting.
 func TestExamples(t *testing.T) {
 	t.Setenv("KUBECONFIG", writeFile(t, "empty", ""))
-	t.Setenv("KUBERNETES_SERVICE_HOST", "")
 	for _, cmd := range rootCommand().Commands() {
 		for example := range strings.SplitSeq(cmd.Example, "\n") {
 			line, ok := strings.CutPrefix(example, "  kubectl dnsguard ")
@@ -53,7 +52,7 @@ func TestPortable(t *testing.T) {
 	const format = `{{if and .Module .Module.Main}}{{.ImportPath}} {{.IgnoredGoFiles}}:{{range .Imports}} {{.}}{{end}}{{end}}`
 	for _, system := range []string{"darwin", "windows"} {
 		var stderr bytes.Buffer
-		list := exec.CommandContext(t.Context(), "go", "list", "-deps", "-f", format, ".")
+		list := exec.CommandContext(t.Context(), "go", "list", "-buildvcs=false", "-deps", "-f", format, ".")
 		list.Env, list.Stderr = append(os.Environ(), "GOOS="+system), &stderr
 		out, err := list.Output()
 		if err != nil || !bytes.Contains(out, []byte("cmd/kubectl-dnsguard/internal/remote [")) {

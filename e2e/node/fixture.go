@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/dnsguard/dnsguard/e2e/testbed"
+	"github.com/dnsguard/dnsguard/e2e/testbed/hostenv"
 	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
@@ -109,9 +110,7 @@ func newEmptyNode(t *testing.T) *node {
 	if realTime {
 		testenv.RealTime(t)
 	}
-	dir, err := os.MkdirTemp("", "dg") //nolint:usetesting // t.TempDir is too long for a socket path
-	must(t, err)
-	t.Cleanup(func() { _ = os.RemoveAll(dir) })
+	dir := hostenv.SocketDir(t)
 	n := &node{
 		Testbed: testenv.New(t),
 		t:       t,

@@ -114,6 +114,8 @@ func (n *node) program(out *logBuffer, args ...string) *testbed.Process {
 	files := map[string][]byte{}
 	if n.corefile != "" {
 		files["etc/coredns/Corefile"] = []byte(n.corefile)
+	} else if _, err := os.Stat("/etc/coredns"); err == nil {
+		files["etc/coredns/.empty"] = nil // hides the files of a CoreDNS that the host runs
 	}
 	if n.resolvConf != "" {
 		files["etc/resolv.conf"] = []byte(n.resolvConf)

@@ -8,6 +8,8 @@ import (
 	"os"
 	"strconv"
 	"testing"
+
+	"github.com/dnsguard/dnsguard/e2e/testbed/hostenv"
 )
 
 func TestMain(m *testing.M) {
@@ -18,10 +20,11 @@ func TestMain(m *testing.M) {
 		goLookups(os.Stdin, os.Stdout)
 		return
 	}
+	hostenv.UnsetClusterVariables()
 	// The command line is parsed later and takes precedence.
 	err := flag.Set("test.parallel", strconv.Itoa(parallelTests))
 	if err == nil {
-		buildDir, err = os.MkdirTemp("", "dnsguard-test")
+		buildDir, err = os.MkdirTemp(os.Getenv("GOTMPDIR"), "dnsguard-test") // TMPDIR may be mounted noexec
 	}
 	if err != nil {
 		fmt.Fprintln(os.Stderr, err)

@@ -19,6 +19,7 @@ import (
 
 	"github.com/miekg/dns"
 
+	"github.com/dnsguard/dnsguard/e2e/testbed/hostenv"
 	"github.com/dnsguard/dnsguard/internal/admin/inspect"
 	"github.com/dnsguard/dnsguard/internal/admin/inspect/inspecttest"
 	"github.com/dnsguard/dnsguard/internal/admin/status"
@@ -151,7 +152,7 @@ func TestProbesOfAnotherRelease(t *testing.T) {
 }
 
 func TestClient(t *testing.T) {
-	n, control := inspecttest.New(t), filepath.Join(t.TempDir(), "control.sock")
+	n, control := inspecttest.New(t), filepath.Join(hostenv.SocketDir(t), "control.sock")
 	if _, err := Get(t.Context(), control, "/healthz"); !errors.Is(err, ErrNoDaemon) {
 		t.Errorf("before the start: got error %v", err)
 	}

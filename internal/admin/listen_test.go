@@ -20,12 +20,13 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/dnsguard/dnsguard/e2e/testbed/hostenv"
 	"github.com/dnsguard/dnsguard/internal/finding"
 )
 
 // The warning names the socket once, and gives the remedy.
 func TestControlSocketUnavailable(t *testing.T) {
-	file := filepath.Join(t.TempDir(), "file")
+	file := filepath.Join(hostenv.SocketDir(t), "file")
 	if err := os.WriteFile(file, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -41,7 +42,7 @@ func TestControlSocketUnavailable(t *testing.T) {
 
 // A running process keeps its socket; that of a dead one is replaced.
 func TestControlSocketInUse(t *testing.T) {
-	path := filepath.Join(t.TempDir(), "run", "control.sock")
+	path := filepath.Join(hostenv.SocketDir(t), "run", "control.sock")
 	first, err := listenControl(t.Context(), path)
 	if err != nil {
 		t.Fatal(err)
@@ -61,7 +62,7 @@ func TestControlSocketInUse(t *testing.T) {
 		t.Errorf("mode %v, %v", fi.Mode(), err)
 	}
 	_ = again.Close()
-	file := filepath.Join(t.TempDir(), "plain")
+	file := filepath.Join(hostenv.SocketDir(t), "plain")
 	if err := os.WriteFile(file, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}

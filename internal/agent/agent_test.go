@@ -12,9 +12,15 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/dnsguard/dnsguard/e2e/testbed/hostenv"
 	"github.com/dnsguard/dnsguard/internal/config"
 	"github.com/dnsguard/dnsguard/internal/finding"
 )
+
+func TestMain(m *testing.M) {
+	hostenv.UnsetClusterVariables()
+	m.Run()
+}
 
 // parse parses a configuration file's text.
 func parse(t *testing.T, text string) *config.Config {

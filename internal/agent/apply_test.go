@@ -12,6 +12,7 @@ import (
 
 	"github.com/miekg/dns"
 
+	"github.com/dnsguard/dnsguard/e2e/testbed/hostenv"
 	"github.com/dnsguard/dnsguard/internal/kube"
 	"github.com/dnsguard/dnsguard/internal/settings"
 	"github.com/dnsguard/dnsguard/resolver"
@@ -20,10 +21,14 @@ import (
 
 // A change to resolv.conf during an outage must not make the DNS Service look healthy.
 func TestNewForwarderWhileDown(t *testing.T) {
-	t.Setenv("KUBE_DNS_SERVICE_HOST", "127.99.99.99")
+	const clusterIP = "127.99.99.99"
+	if _, err := dns.Exchange(new(dns.Msg).SetQuestion("localhost.", dns.TypeA), clusterIP+":53"); err == nil {
+		hostenv.Missing(t, fmt.Errorf("a host on which no DNS server answers at %s", clusterIP))
+	}
+	t.Setenv("KUBE_DNS_SERVICE_HOST", clusterIP)
 	resolvConf := filepath.Join(t.TempDir(), "resolv.conf")
 	writeFile(t, resolvConf, "nameserver 127.99.99.1\n")
-	a := startedWithAPI(t, "https://127.0.0.1:1", "{zones: [corp.example], servers: ["+resolvConf+"]}")
+	a := startedWithAPI(t, "https://127.0.0.1:1", fmt.Sprintf("{zones: [corp.example], servers: [%q]}", resolvConf))
 	eventually(t, "the Service to be down", func() bool { return a.forwarder.Down([]byte{0}) })
 
 	before := a.forwarder

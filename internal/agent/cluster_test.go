@@ -36,7 +36,7 @@ users: [{name: u, user: {token: t}}]
 	return started(t, fmt.Sprintf(`
 upstreams: [%s]
 intercept: {mode: none}
-kubernetes: {kubeconfig: %s, nodeName: nod-1}
+kubernetes: {kubeconfig: %q, nodeName: nod-1}
 guard: {enabled: false}
 `, upstream, kubeconfig))
 }

@@ -18,7 +18,7 @@ func ExampleRun() {
 	err := agent.Run(ctx, agent.Options{
 		Load: func() (*config.Config, error) {
 			return config.Parse("", []byte(`
-listen: ['127.83.20.10:1053']
+listen: ['127.83.20.10:25300']
 http: ""
 control: ""
 kubernetes: {source: none}

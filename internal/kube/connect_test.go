@@ -79,7 +79,6 @@ current-context: x
 }
 
 func TestCannotConnect(t *testing.T) {
-	t.Setenv("KUBERNETES_SERVICE_HOST", "")
 	broken := filepath.Join(t.TempDir(), "kubeconfig")
 	must(t, os.WriteFile(broken, []byte("clusters: 1\n"), 0o600))
 	for name, path := range map[string]string{

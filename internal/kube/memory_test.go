@@ -22,7 +22,7 @@ import (
 // TestMemory measures the peak resident memory of the initial list, and the heap that remains. The
 // watcher runs in a child process, so that the fake server's memory does not count.
 func TestMemory(t *testing.T) {
-	const serverVariable = "KUBE_TEST_SERVER"
+	const serverVariable = "DNSGUARD_TEST_SERVER"
 	if host := os.Getenv(serverVariable); host != "" {
 		printMemory(t, host)
 		return
@@ -47,7 +47,8 @@ func TestMemory(t *testing.T) {
 				a.configure(func() { a.noWatchList = !streaming })
 				child := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^TestMemory$", "-test.timeout=2m")
 				// A concurrent collector overshoots by an amount that depends on the host's load.
-				child.Env = []string{serverVariable + "=" + server.URL, "GODEBUG=gcstoptheworld=2"}
+				// Huge pages and more threads would also add to the peak.
+				child.Env = []string{serverVariable + "=" + server.URL, "GODEBUG=gcstoptheworld=2,disablethp=1", "GOMAXPROCS=2"}
 				out, err := child.CombinedOutput()
 				var objects int
 				var peak, heap float64

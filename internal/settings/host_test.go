@@ -10,8 +10,14 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/dnsguard/dnsguard/e2e/testbed/hostenv"
 	"github.com/dnsguard/dnsguard/internal/kube"
 )
+
+func TestMain(m *testing.M) {
+	hostenv.UnsetClusterVariables()
+	m.Run()
+}
 
 func writeFile(t *testing.T, text string) string {
 	t.Helper()
@@ -43,7 +49,7 @@ func TestNameservers(t *testing.T) {
 // the previous ones.
 func TestNameserversOfFiles(t *testing.T) {
 	file := writeFile(t, "nameserver 192.0.2.1\nnameserver 127.0.0.1\n")
-	cfg := parse(t, "listen: [127.0.0.1]\nupstreams: [{zones: [corp.example], servers: ["+file+"]}]\n")
+	cfg := parse(t, fmt.Sprintf("listen: [127.0.0.1]\nupstreams: [{zones: [corp.example], servers: [%q]}]\n", file))
 	h := Host{}
 	for _, step := range []struct{ text, want string }{
 		{"", "192.0.2.1:53"},

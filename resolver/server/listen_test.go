@@ -8,6 +8,8 @@ import (
 	"testing"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/dnsguard/dnsguard/e2e/testbed/hostenv"
 )
 
 // option reads an option of a socket.
@@ -28,6 +30,7 @@ func option(t *testing.T, c syscall.Conn, level, name int) int {
 func TestListenOptions(t *testing.T) {
 	for _, addr := range []string{"127.0.0.1:0", "[::1]:0"} {
 		t.Run(addr, func(t *testing.T) {
+			hostenv.RequireAddr(t, netip.MustParseAddrPort(addr).Addr())
 			bound, err := listen(t.Context(), netip.MustParseAddrPort(addr), &Config{Readers: 2, ReceiveBuffer: 1 << 16})
 			if err != nil {
 				t.Fatal(err)

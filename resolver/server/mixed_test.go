@@ -17,6 +17,7 @@ import (
 
 	"github.com/miekg/dns"
 
+	"github.com/dnsguard/dnsguard/e2e/testbed/hostenv"
 	"github.com/dnsguard/dnsguard/internal/dnswire"
 	"github.com/dnsguard/dnsguard/resolver"
 )
@@ -194,6 +195,7 @@ func checkMixed(query, answer []byte) error {
 func TestMixedBatches(t *testing.T) {
 	for listen, target := range map[string]string{"127.0.0.1:0": "127.0.0.1", "[::1]:0": "::1", "0.0.0.0:0": "127.0.0.2", "[::]:0": "::1"} {
 		t.Run(listen, func(t *testing.T) {
+			hostenv.RequireAddr(t, netip.MustParseAddr(target))
 			srv := newTestServer(t, mixedUpstream(t))
 			bound := serve(t, srv, listen, 1)
 			addr := netip.AddrPortFrom(netip.MustParseAddr(target), bound.addr.Port())

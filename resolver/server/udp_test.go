@@ -18,6 +18,7 @@ import (
 	"github.com/miekg/dns"
 	"golang.org/x/sys/unix"
 
+	"github.com/dnsguard/dnsguard/e2e/testbed/hostenv"
 	"github.com/dnsguard/dnsguard/resolver"
 )
 
@@ -38,6 +39,7 @@ func dial(t testing.TB, network string, addr netip.AddrPort) net.Conn {
 func TestSockets(t *testing.T) {
 	for listen, target := range map[string]string{"127.0.0.1:0": "127.0.0.1", "[::1]:0": "::1", "0.0.0.0:0": "127.0.0.2", "[::]:0": "::1"} {
 		t.Run(listen, func(t *testing.T) {
+			hostenv.RequireAddr(t, netip.MustParseAddr(target))
 			srv := newTestServer(t, &fakeForwarder{answer: addressOf(t, 60)})
 			bound := serve(t, srv, listen, 2)
 			addr := netip.AddrPortFrom(netip.MustParseAddr(target), bound.addr.Port())
@@ -258,6 +260,9 @@ func TestListenErrors(t *testing.T) {
 	}
 	for name, tt := range tests {
 		t.Run(name, func(t *testing.T) {
+			if tt.is == unix.EADDRNOTAVAIL {
+				hostenv.RequireNoAddr(t, tt.addr.Addr())
+			}
 			bound, err := listen(t.Context(), tt.addr, &Config{Readers: 2})
 			if err == nil {
 				bound.close()

@@ -7,7 +7,6 @@ package testenv
 import (
 	"errors"
 	"fmt"
-	"os"
 	"os/exec"
 	"sync"
 	"testing"
@@ -15,11 +14,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/dnsguard/dnsguard/e2e/testbed"
+	"github.com/dnsguard/dnsguard/e2e/testbed/hostenv"
 )
-
-// RequireEnv names the environment variable that, set to 1, turns the skips of
-// Missing into failures. `make check` and `make test-long` set it.
-const RequireEnv = "DNSGUARD_REQUIRE_KERNEL"
 
 // BinaryEnv names the environment variable with the path of a prebuilt dnsguard to test
 // instead of the working tree.
@@ -44,14 +40,10 @@ func Long(t testing.TB) {
 	}
 }
 
-// Missing skips the test because of the missing prerequisite that err describes. If
-// RequireEnv is set, the test fails instead.
+// Missing skips the test because a prerequisite is missing, or fails it; see [hostenv.Missing].
 func Missing(t testing.TB, err error) {
 	t.Helper()
-	if os.Getenv(RequireEnv) == "1" {
-		t.Fatalf("missing prerequisite with %s=1: %v", RequireEnv, err)
-	}
-	t.Skipf("missing: %v", err)
+	hostenv.Missing(t, err)
 }
 
 // Must ends the test on an error. A program that is not installed counts as Missing.

@@ -12,6 +12,8 @@ import (
 	"unsafe"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/dnsguard/dnsguard/e2e/testbed/hostenv"
 )
 
 // open returns the file descriptor of c, which must stay open for the rest of the test.
@@ -31,6 +33,7 @@ func open(t *testing.T, c syscall.Conn) uintptr {
 // pair returns a socket on addr and one that is connected to it.
 func pair(t *testing.T, addr netip.Addr) (server, client uintptr) {
 	t.Helper()
+	hostenv.RequireAddr(t, addr)
 	s, err := net.ListenUDP("udp", net.UDPAddrFromAddrPort(netip.AddrPortFrom(addr, 0)))
 	if err != nil {
 		t.Fatal(err)

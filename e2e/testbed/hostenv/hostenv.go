@@ -1,0 +1,76 @@
+package hostenv
+
+import (
+	"fmt"
+	"net"
+	"net/netip"
+	"os"
+	"regexp"
+	"strings"
+	"testing"
+)
+
+// RequireEnv names the environment variable that, set to 1, turns the skips of
+// Missing into failures. `make check` and `make test-long` set it.
+const RequireEnv = "DNSGUARD_REQUIRE_KERNEL"
+
+// Missing skips the test because of the missing prerequisite that err describes. If
+// RequireEnv is set, the test fails instead.
+func Missing(t testing.TB, err error) {
+	t.Helper()
+	if os.Getenv(RequireEnv) == "1" {
+		t.Fatalf("missing prerequisite with %s=1: %v", RequireEnv, err)
+	}
+	t.Skipf("missing: %v", err)
+}
+
+// RequireAddr calls [Missing] unless a socket can be bound to addr. Many containers lack ::1.
+func RequireAddr(t testing.TB, addr netip.Addr) {
+	t.Helper()
+	if err := bind(addr); err != nil {
+		Missing(t, fmt.Errorf("the address %v: %w", addr, err))
+	}
+}
+
+// RequireNoAddr calls [Missing] if a socket can be bound to addr. Hosts that run keepalived or
+// HAProxy often allow that for every address.
+func RequireNoAddr(t testing.TB, addr netip.Addr) {
+	t.Helper()
+	if bind(addr) == nil {
+		Missing(t, fmt.Errorf("a host on which %v cannot be bound; see the sysctl ip_nonlocal_bind", addr))
+	}
+}
+
+func bind(addr netip.Addr) error {
+	conn, err := net.ListenUDP("udp", &net.UDPAddr{IP: addr.AsSlice()})
+	if err != nil {
+		return err
+	}
+	return conn.Close()
+}
+
+// SocketDir returns a directory for Unix sockets, which is removed when the test ends. A socket's
+// path has at most 107 bytes (see unix(7)), which t.TempDir or TMPDIR alone can exceed.
+func SocketDir(t testing.TB) string {
+	t.Helper()
+	dir, err := os.MkdirTemp("/tmp", "dnsguard") //nolint:usetesting // see above
+	if err != nil {
+		return t.TempDir() // in a sandbox, only TMPDIR may be writable
+	}
+	t.Cleanup(func() { _ = os.RemoveAll(dir) })
+	return dir
+}
+
+// clusterVariable matches the names of the environment variables that dnsguard or client-go reads.
+// It omits those for a proxy, which the go command needs and which do not apply to loopback.
+var clusterVariable = regexp.MustCompile(`^(KUBE.*|NODE_NAME|POD_NAMESPACE|RELEASE_NAME|DISABLE_HTTP2|HTTP2_.*)$`)
+
+// UnsetClusterVariables removes the environment variables that describe a cluster or tune client-go,
+// such as those of a CI job that runs in a pod. Call it before any test or daemon starts.
+func UnsetClusterVariables() {
+	for _, variable := range os.Environ() {
+		if name, _, _ := strings.Cut(variable, "="); clusterVariable.MatchString(name) {
+			_ = os.Unsetenv(name) // cannot fail for an existing name
+		}
+	}
+}
