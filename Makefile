@@ -5,12 +5,18 @@ TOOLS   := .cache/bin/.built
 LINUX   := $(filter Linux,$(shell uname -s))
 ROOT    := $(filter 0,$(shell id -u))
 BUILD    = go build -buildvcs=false -ldflags '-s -w -X main.version=$(VERSION)' -o bin/
+# "make demo" and "make test" start scripts with bash, since some programs unpack a ZIP without file modes.
+CHOWN   := bash scripts/restore-owner.sh
 
 # All targets use the same flags, so that they share the build cache.
 export CGO_ENABLED := 0
 export GOFLAGS     += -trimpath
 # sudo removes Go's standard directory from PATH.
 export PATH := $(PATH):/usr/local/go/bin
+# The go command would refuse to run below a go.work that does not list this module.
+export GOWORK := off
+# With CDPATH, a script's "cd scripts/.." can lead to another project.
+unexport CDPATH
 
 .PHONY: build dist release demo check check-tests test-long test-all test test-race test-kernel test-system test-deploy
 .PHONY: test-load test-robustness test-cluster test-kernels test-node-race test-random fuzz lint vulncheck fmt
@@ -19,6 +25,7 @@ export PATH := $(PATH):/usr/local/go/bin
 
 build: ## bin/kubectl-dnsguard and, on Linux, bin/dnsguard; static binaries
 	$(BUILD) ./cmd/...
+	@$(CHOWN)
 dist: ## dist/ for this host's architecture: image, manifests, chart and plugin
 	go run -C deploy ./release
 release: ## dist/: binaries, images, module lists, install.yaml, chart, plugin archives, krew manifest, checksums
@@ -29,12 +36,12 @@ ifeq ($(LINUX),)
 else
 	@echo 'building dnsguard; the first time, this takes a minute or two'
 	@$(BUILD) ./cmd/dnsguard ./e2e/demo
-	@$(if $(and $(ROOT),$(SUDO_UID)),chown -R --reference=. bin)
+	@$(CHOWN)
 	bin/demo $(if $(SCENARIO),-scenario $(SCENARIO))
 endif
 
 test: .cache/gotestsum ## vet and unit tests; on Linux, also a run of the daemon
-	scripts/test.sh unit $(if $(LINUX),smoke)
+	bash scripts/test.sh unit $(if $(LINUX),smoke)
 check: root lint check-tests ## the gate, which every change must pass
 check-tests: root test-deps test ## the gate without lint
 	scripts/test.sh race kernel system deploy
@@ -91,3 +98,4 @@ long-deps:
 $(TOOLS): tools/go.mod tools/go.sum
 	@echo 'building the pinned tools into .cache/bin; this takes a few minutes, once'
 	go build -C tools -gcflags=all=-dwarf=false -gcflags=std= -ldflags '-s -w' -o ../.cache/bin/ tool && touch $@
+	@$(CHOWN)

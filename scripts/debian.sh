@@ -2,7 +2,7 @@
 # Runs a command as root in a Debian 12 container with Go. The tests depend on that release's
 # packages: its clang reproduces the eBPF objects, and its keyring verifies the kernels.
 # The container is privileged and shares the host's network and cgroups, so treat this like sudo.
-# Files that the command creates belong to root.
+# Files that the command creates can belong to root.
 # Usage: scripts/debian.sh [VARIABLE=VALUE]... COMMAND...
 set -euo pipefail
 cd "$(dirname "$0")/.."

@@ -123,6 +123,7 @@ for stage in "${@:-}"; do
 	fi
 done
 
+trap 'bash scripts/restore-owner.sh' EXIT
 mkdir -p "$logs"
 summary=$logs/summary.txt
 : >"$summary"
