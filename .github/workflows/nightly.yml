@@ -106,20 +106,44 @@ jobs:
           kubectl get pods -A -o wide
           kubectl -n kube-system logs -l app.kubernetes.io/name=dnsguard --prefix --tail=100
 
-  # The gate only vets for macOS, and only builds for arm64.
+  # The gate only vets for macOS, only builds for arm64, and uses the oldest Go that we support.
   test:
     strategy:
       fail-fast: false
       matrix:
-        runner: [macos-15, ubuntu-24.04-arm]
+        include:
+          - {runner: macos-15, go: "1.26"}
+          - {runner: ubuntu-24.04-arm, go: "1.26"}
+          - {runner: ubuntu-24.04, go: stable}
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 45
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with: {persist-credentials: false}
       - uses: actions/setup-go@b7ad1dad31e06c5925ef5d2fc7ad053ef454303e # v7.0.0
-        with: {go-version: "1.26", check-latest: true}
+        with: {go-version: "${{ matrix.go }}", check-latest: true}
       - run: make test
+
+  # Like a rootless container in a company's network: root without eBPF, no IPv6, and a proxy.
+  test-restricted:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with: {persist-credentials: false}
+      - uses: actions/setup-go@b7ad1dad31e06c5925ef5d2fc7ad053ef454303e # v7.0.0
+        with: {go-version: "1.26", check-latest: true}
+      - uses: ./.github/actions/prepare-runner
+      - run: go mod download && make .cache/gotestsum # the next step has no network
+      - env:
+          GOFLAGS: -count=1 # another job's results may be cached
+          HTTP_PROXY: http://127.0.0.1:9
+          HTTPS_PROXY: http://127.0.0.1:9
+        run: |
+          unshare --map-root-user --mount --net sh -ec '
+            sysctl -w net.ipv6.conf.all.disable_ipv6=1
+            ip link set lo up
+            make test'
 
   # Nothing else builds the plugin for every platform, or checks that builds are reproducible.
   release:
