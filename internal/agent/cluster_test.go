@@ -113,7 +113,7 @@ func serveEmptyCluster(w http.ResponseWriter, r *http.Request) {
 }
 
 // A deleted DNS Service keeps its last ClusterIPs. The environment counts only if it
-// never existed.
+// never existed. The addresses are on loopback, because the agent sends health checks to them.
 func TestServiceDeleted(t *testing.T) {
 	a := startedWithAPI(t, "https://127.0.0.1:1", closedPort)
 	check := func(what string, state *kube.State, want ...string) {
@@ -139,9 +139,9 @@ func TestServiceDeleted(t *testing.T) {
 	gone := present()
 	gone.DNSMissing = true
 	check("never there", gone)
-	t.Setenv("KUBE_DNS_SERVICE_HOST", "10.96.0.10")
-	check("never existed, address in the environment", gone, "10.96.0.10")
-	for _, addrs := range [][]string{{"10.96.0.99", "fd00::99"}, {"10.96.0.7"}} {
+	t.Setenv("KUBE_DNS_SERVICE_HOST", "127.96.0.10")
+	check("never existed, address in the environment", gone, "127.96.0.10")
+	for _, addrs := range [][]string{{"127.96.0.99", "::1"}, {"127.96.0.7"}} {
 		check("there", present(addrs...), addrs...)
 		check("deleted", gone, addrs...)
 		check("still deleted", gone, addrs...)
