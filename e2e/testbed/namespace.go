@@ -106,6 +106,8 @@ func prepare() error {
 		// By default a new namespace inherits the host's IPv4 settings.
 		{"net.ipv4.conf.all.rp_filter", "0"},
 		{"net.ipv4.conf.default.rp_filter", "0"},
+		{"net.ipv4.conf.all.arp_ignore", "0"},
+		{"net.ipv4.conf.default.arp_ignore", "0"},
 		{"net.ipv4.conf.all.forwarding", "0"},
 		// Rate limiting would make ICMP errors depend on earlier traffic.
 		{"net.ipv4.icmp_ratelimit", "0"},
