@@ -6,6 +6,7 @@ import (
 	"os"
 	"path"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 )
@@ -20,7 +21,7 @@ func TestLinks(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		for _, name := range names {
+		for _, name := range slices.DeleteFunc(names, foreign) {
 			text, err := fs.ReadFile(root, name)
 			if err != nil {
 				t.Fatal(err)
@@ -60,16 +61,15 @@ func TestLinks(t *testing.T) {
 // root.
 func TestReferences(t *testing.T) {
 	var (
-		generated = regexp.MustCompile(`^(\.cache|\.git|bin|dist)$`)
 		source    = regexp.MustCompile(`\.(md|go|c|h|sh|ya?ml|json|txt)$|^Makefile$`)
 		reference = regexp.MustCompile(`\b(docs/[\w/-]+\.md)(?:#([\w-]+))?`)
 	)
 	root := os.DirFS("..")
 	err := fs.WalkDir(root, ".", func(file string, d fs.DirEntry, err error) error {
-		if err == nil && d.IsDir() && generated.MatchString(file) {
+		if err == nil && d.IsDir() && foreign(file) {
 			return fs.SkipDir
 		}
-		if err != nil || !source.MatchString(file) || strings.HasSuffix(file, "_test.go") {
+		if err != nil || foreign(file) || !source.MatchString(file) || strings.HasSuffix(file, "_test.go") {
 			return err
 		}
 		text, err := fs.ReadFile(root, file)
@@ -86,6 +86,18 @@ func TestReferences(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+}
+
+// foreign reports whether a file or directory is not part of the source, such as a build's output,
+// a module cache or an editor's lock file.
+func foreign(name string) bool {
+	switch name {
+	case ".", ".ci", ".github", ".golangci.yml":
+		return false
+	case "bin", "dist", "vendor":
+		return true
+	}
+	return strings.HasPrefix(path.Base(name), ".")
 }
 
 // headings returns the anchors that GitHub generates for a page.
