@@ -6,6 +6,7 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"math/rand/v2"
@@ -128,10 +129,7 @@ func start(t *testing.T, upstream netip.AddrPort, more ...string) *running {
 		cancel()
 		r.exited()
 	})
-	r.eventually("ready", func() bool {
-		body, err := r.get("/readyz")
-		return err == nil && body == "ok"
-	})
+	r.eventually("ready", r.ready)
 	return r
 }
 
@@ -189,6 +187,32 @@ func (r *running) get(path string) (string, error) {
 	return admin.Get(r.t.Context(), r.control, path)
 }
 
+// ready reports whether the daemon is ready, possibly with warnings.
+func (r *running) ready() bool {
+	_, err := r.get("/readyz")
+	return err == nil
+}
+
+// statusz requests the status over TCP, in the format that accept names.
+func (r *running) statusz(t *testing.T, accept string) string {
+	t.Helper()
+	req, err := http.NewRequestWithContext(t.Context(), http.MethodGet, "http://"+r.http+"/statusz", nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	req.Header.Set("Accept", accept)
+	resp, err := http.DefaultClient.Do(req)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer resp.Body.Close()
+	body, err := io.ReadAll(resp.Body)
+	if err != nil || resp.StatusCode != http.StatusOK {
+		t.Fatalf("%s: %v, %s:\n%s", accept, err, resp.Status, body)
+	}
+	return string(body)
+}
+
 // exports reports whether /metrics has a sample.
 func (r *running) exports(sample string) bool {
 	text, err := r.get("/metrics")
@@ -226,7 +250,7 @@ func TestRun(t *testing.T) {
 	t.Run("health", func(t *testing.T) {
 		for _, args := range [][]string{{"health"}, {"health", "--ready"}} {
 			args = append(args, "--control", r.control, "--timeout", patience.String())
-			if code, out, err := runCLI(t, args...); code != cli.ExitOK || out != "ok\n" {
+			if code, out, err := runCLI(t, args...); code != cli.ExitOK || !strings.HasPrefix(out, "ok\n") {
 				t.Errorf("%v: code %d, %q, %q", args, code, out, err)
 			}
 		}
@@ -262,20 +286,27 @@ func TestRun(t *testing.T) {
 		if err != nil || !strings.Contains(text, r.listen.String()) || !strings.Contains(text, upstream.String()) {
 			t.Errorf("%v:\n%s", err, text)
 		}
-		for accept, want := range map[string]string{"application/json": `"severity": "fine",`, "text/html,*/*": "<h1>DNS on this node is fine.</h1>", "*/*": "\nlisten "} {
-			req, err := http.NewRequestWithContext(t.Context(), http.MethodGet, "http://"+r.http+"/statusz", nil)
-			if err != nil {
-				t.Fatal(err)
+		for accept, want := range map[string]string{"application/json": `"severity": "`, "text/html,*/*": "<h1>", "*/*": "\nlisten "} {
+			if body := r.statusz(t, accept); !strings.Contains(body, want) {
+				t.Errorf("%s: no %q in:\n%s", accept, want, body)
 			}
-			req.Header.Set("Accept", accept)
-			resp, err := http.DefaultClient.Do(req)
-			if err != nil {
-				t.Fatal(err)
+		}
+	})
+
+	t.Run("no warnings", func(t *testing.T) {
+		// The daemon always reads this directory. If the host runs a CoreDNS of its own, the daemon
+		// rightly warns that it does not serve the cluster's domain.
+		if _, err := os.Stat("/etc/coredns"); err == nil {
+			hostenv.Missing(t, errors.New("a host without /etc/coredns"))
+		}
+		for _, path := range []string{"/healthz", "/readyz"} {
+			if body, err := r.get(path); body != "ok" {
+				t.Errorf("%s returned %q, %v", path, body, err)
 			}
-			defer resp.Body.Close()
-			body, err := io.ReadAll(resp.Body)
-			if err != nil || !strings.Contains(string(body), want) || resp.StatusCode != http.StatusOK {
-				t.Errorf("%s: %v, %s:\n%s", accept, err, resp.Status, body)
+		}
+		for accept, want := range map[string]string{"application/json": `"severity": "fine",`, "text/html": "<h1>DNS on this node is fine.</h1>"} {
+			if body := r.statusz(t, accept); !strings.Contains(body, want) {
+				t.Errorf("%s: no %q in:\n%s", accept, want, body)
 			}
 		}
 	})

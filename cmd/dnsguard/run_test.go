@@ -37,7 +37,7 @@ func TestQueryLogReaderExits(t *testing.T) {
 	}()
 	t.Cleanup(func() { <-r.code })
 
-	r.eventually("ready", func() bool { body, err := r.get("/readyz"); return err == nil && body == "ok" })
+	r.eventually("ready", r.ready)
 	if got := r.lookup("udp", r.listen, "example.org."); got != "192.0.2.1" {
 		t.Fatal(got)
 	}
