@@ -24,6 +24,7 @@ import (
 	"github.com/miekg/dns"
 	"golang.org/x/sys/unix"
 
+	"github.com/dnsguard/dnsguard/e2e/testbed/hostenv"
 	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 	"github.com/dnsguard/dnsguard/internal/util/histogram"
 )
@@ -587,7 +588,7 @@ func TestObject(t *testing.T) {
 	testenv.Long(t)
 	const reference = "Debian clang version 14.0.6"
 	if version, _, _ := strings.Cut(output(t, "clang-14", "--version"), "\n"); !strings.HasPrefix(version, reference) {
-		testenv.Missing(t, fmt.Errorf("clang-14 from Debian 12 (found %s); see CONTRIBUTING.md", version))
+		hostenv.Missing(t, fmt.Errorf("clang-14 from Debian 12 (found %s); see CONTRIBUTING.md", version))
 	}
 	object := compile(t, "clang-14")
 	output(t, "llvm-strip-14", "-g", object)
@@ -603,7 +604,7 @@ func TestCompilers(t *testing.T) {
 	testenv.Require(t)
 	compilers, _ := filepath.Glob("/usr/bin/clang-[0-9]*")
 	if len(compilers) == 0 {
-		testenv.Missing(t, &exec.Error{Name: "clang", Err: exec.ErrNotFound})
+		hostenv.Missing(t, &exec.Error{Name: "clang", Err: exec.ErrNotFound})
 	}
 	committed := _ProgramBytes
 	defer func() { _ProgramBytes = committed }()

@@ -4,6 +4,7 @@ package deploy
 
 import (
 	"encoding/json"
+	"errors"
 	"go/ast"
 	"go/parser"
 	"go/token"
@@ -21,6 +22,8 @@ import (
 	"github.com/prometheus/common/model"
 	promparser "github.com/prometheus/prometheus/promql/parser"
 	"sigs.k8s.io/yaml"
+
+	"github.com/dnsguard/dnsguard/e2e/testbed/hostenv"
 )
 
 // metric is a row of docs/reference/metrics.md.
@@ -371,11 +374,7 @@ func expect(expr string, at time.Duration, labelSets []string) object {
 func promtool(t *testing.T, tests ...object) {
 	t.Helper()
 	if _, err := exec.LookPath("promtool"); err != nil {
-		const missing = "promtool is missing: run scripts/deps.sh test"
-		if os.Getenv("DNSGUARD_REQUIRE_KERNEL") == "1" {
-			t.Fatal(missing)
-		}
-		t.Skip(missing)
+		hostenv.Missing(t, errors.New("promtool: run scripts/deps.sh test"))
 	}
 	ruleFile, err := filepath.Abs(filepath.Join("monitoring", "rules.yaml"))
 	if err != nil {

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/dnsguard/dnsguard/e2e/testbed"
+	"github.com/dnsguard/dnsguard/e2e/testbed/hostenv"
 	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 	"github.com/dnsguard/dnsguard/internal/util/ctxtime"
 )
@@ -49,7 +50,7 @@ func TestInterruptedRun(t *testing.T) {
 	o, good, bad := withDaemon(t, shortOptions(t)), scenarioNamed(t, "hits"), scenarioNamed(t, "ttl30")
 	testenv.RealTime(t)
 	if _, err := exec.LookPath("unbound"); err != nil {
-		testenv.Missing(t, err)
+		hostenv.Missing(t, err)
 	}
 	bad.numPods = 3
 	bad.fault = func(ctx context.Context, n *node) error {

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/dnsguard/dnsguard/e2e/testbed"
+	"github.com/dnsguard/dnsguard/e2e/testbed/hostenv"
 	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
@@ -18,11 +19,11 @@ func shortOptions(t *testing.T) options {
 	o := options{warmup: time.Second, duration: 2 * time.Second, seed: 1, seeds: 1}
 	_, err := exec.LookPath("iptables")
 	if err != nil {
-		testenv.Missing(t, err)
+		hostenv.Missing(t, err)
 	}
 	o.glibc, err = testbed.Glibc.Compile(t.Context(), t.TempDir())
 	if err != nil {
-		testenv.Missing(t, err)
+		hostenv.Missing(t, err)
 	}
 	o.coredns, err = testbed.BuildTool(t.Context(), "../..", "e2e/tools/coredns")
 	if err != nil {

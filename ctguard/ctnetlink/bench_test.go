@@ -16,7 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/dnsguard/dnsguard/ctguard"
-	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
+	"github.com/dnsguard/dnsguard/e2e/testbed/hostenv"
 )
 
 // BenchmarkSweep measures the median CPU time to find and delete 100 stale flows in a
@@ -105,7 +105,7 @@ func conntrackTool(b *testing.B, n *namespace) func() {
 	b.Helper()
 	path, err := exec.LookPath("conntrack")
 	if err != nil {
-		testenv.Missing(b, err)
+		hostenv.Missing(b, err)
 	}
 	return func() {
 		n.do(func() error { return exec.CommandContext(b.Context(), path, "-L").Run() })

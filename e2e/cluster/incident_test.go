@@ -19,7 +19,7 @@ import (
 
 	"github.com/dnsguard/dnsguard/e2e/kubelab"
 	"github.com/dnsguard/dnsguard/e2e/testbed"
-	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
+	"github.com/dnsguard/dnsguard/e2e/testbed/hostenv"
 )
 
 // meshClient is a running testdata/mesh.c.
@@ -53,7 +53,7 @@ func compileMesh(t *testing.T) string {
 		}
 	})
 	if p.err != nil {
-		testenv.Missing(t, p.err)
+		hostenv.Missing(t, p.err)
 	}
 	return p.path
 }

@@ -20,6 +20,7 @@ import (
 	"github.com/miekg/dns"
 
 	"github.com/dnsguard/dnsguard/e2e/testbed"
+	"github.com/dnsguard/dnsguard/e2e/testbed/hostenv"
 	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
@@ -313,7 +314,7 @@ func (n *node) addDnsmasq(hosts string) (pod *testbed.Pod, setHosts func(string)
 	n.t.Helper()
 	exe, err := exec.LookPath("dnsmasq")
 	if err != nil {
-		testenv.Missing(n.t, err)
+		hostenv.Missing(n.t, err)
 	}
 	pod = testenv.AddPod(n.t, n.Testbed, "dnsmasq")
 	p, err := pod.Start(testbed.Command{

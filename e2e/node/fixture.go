@@ -212,7 +212,7 @@ func forEachFamily(t *testing.T, test func(*testing.T, family)) {
 	t.Run("IPv6", func(t *testing.T) {
 		t.Parallel()
 		if _, err := os.Stat("/proc/sys/net/ipv6"); err != nil {
-			testenv.Missing(t, err)
+			hostenv.Missing(t, err)
 		}
 		test(t, family{clusterIP: clusterIP6, linkLocal: linkLocal6})
 	})

@@ -21,7 +21,7 @@ import (
 	"time"
 
 	"github.com/dnsguard/dnsguard/e2e/testbed"
-	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
+	"github.com/dnsguard/dnsguard/e2e/testbed/hostenv"
 )
 
 // libcs are the C libraries of container images.
@@ -174,7 +174,7 @@ const meshNameTable = `{
 func (n *node) injectSidecar(server netip.AddrPort, captureDNS bool) {
 	n.t.Helper()
 	if _, err := exec.LookPath("iptables-restore"); err != nil {
-		testenv.Missing(n.t, err)
+		hostenv.Missing(n.t, err)
 	}
 	log := new(logBuffer)
 	start := func(args ...string) *testbed.Process {
@@ -282,7 +282,7 @@ func libcClients(t *testing.T) []libcClient {
 	}
 	busybox, err := exec.LookPath("busybox")
 	if err != nil {
-		testenv.Missing(t, fmt.Errorf("install the Debian package busybox: %w", err))
+		hostenv.Missing(t, fmt.Errorf("install the Debian package busybox: %w", err))
 	}
 	return []libcClient{
 		{name: "glibc", command: "exec $1", args: []string{libcProgram(t, testbed.Glibc)}},
@@ -302,7 +302,7 @@ func libcClients(t *testing.T) []libcClient {
 func compile(t *testing.T, compiler, source string, flags ...string) string {
 	t.Helper()
 	if _, err := exec.LookPath(compiler); err != nil {
-		testenv.Missing(t, fmt.Errorf("install the Debian packages gcc, musl-tools: %w", err))
+		hostenv.Missing(t, fmt.Errorf("install the Debian packages gcc, musl-tools: %w", err))
 	}
 	program := filepath.Join(t.TempDir(), strings.TrimSuffix(source, ".c"))
 	path := filepath.Join("testdata", "libc", source)
@@ -310,7 +310,7 @@ func compile(t *testing.T, compiler, source string, flags ...string) string {
 	out, err := exec.CommandContext(t.Context(), compiler, args...).CombinedOutput()
 	if err != nil {
 		if strings.Contains(string(out), "ares.h") {
-			testenv.Missing(t, fmt.Errorf("install the Debian package libc-ares-dev: %w\n%s", err, out))
+			hostenv.Missing(t, fmt.Errorf("install the Debian package libc-ares-dev: %w\n%s", err, out))
 		}
 		t.Fatalf("%s %v: %v\n%s", compiler, args, err, out)
 	}

@@ -12,7 +12,7 @@ import (
 	"github.com/miekg/dns"
 
 	"github.com/dnsguard/dnsguard/e2e/testbed"
-	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
+	"github.com/dnsguard/dnsguard/e2e/testbed/hostenv"
 )
 
 // A name that takes 400 ms is reinjected early, so both dnsguard and kube-dns respond. Clients that
@@ -97,7 +97,7 @@ func (n *node) nginxClient() (lookUp func(name string)) {
 	t := n.t
 	path, err := exec.LookPath("nginx")
 	if err != nil {
-		testenv.Missing(t, err)
+		hostenv.Missing(t, err)
 	}
 	_, err = n.pod.Run(t.Context(), "", "ip", "address", "add", uncachedAddr, "dev", "lo")
 	must(t, err)

@@ -21,6 +21,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/dnsguard/dnsguard/e2e/testbed"
+	"github.com/dnsguard/dnsguard/e2e/testbed/hostenv"
 	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
@@ -175,7 +176,7 @@ func TestSurvivesFullConntrackTable(t *testing.T) {
 	must(t, n.query(n.pod.Namespace, "udp", clusterIP4, cachedName))
 	limit := int(d.metric("dnsguard_conntrack_limit"))
 	if limit == 0 || limit > 600_000 {
-		testenv.Missing(t, fmt.Errorf("a conntrack table of %d entries takes too long to fill", limit))
+		hostenv.Missing(t, fmt.Errorf("a conntrack table of %d entries takes too long to fill", limit))
 	}
 	n.fillConntrack(0, limit)
 

@@ -20,6 +20,7 @@ import (
 	"github.com/miekg/dns"
 
 	"github.com/dnsguard/dnsguard/e2e/testbed"
+	"github.com/dnsguard/dnsguard/e2e/testbed/hostenv"
 	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
@@ -163,7 +164,7 @@ func TestDnsmasq(t *testing.T) {
 	n := newEmptyNode(t)
 	exe, err := exec.LookPath("dnsmasq")
 	if err != nil {
-		testenv.Missing(t, err)
+		hostenv.Missing(t, err)
 	}
 	kubeDNS := &testbed.DNSPod{Pod: testenv.AddPod(t, n.Testbed, "dnsmasq")}
 	_, err = kubeDNS.Start(testbed.Command{Path: exe, Args: []string{"--no-daemon", "--conf-file=/dev/null", "--no-resolv", "--no-hosts", "--address=/cluster.local/10.96.7.7", "--local=/cluster.local/"}})
@@ -190,7 +191,7 @@ func newIPv6OnlyNode(t *testing.T, corefile string) *node {
 	t.Helper()
 	n := newCoreDNSNode(t, corefile)
 	if !n.IPv6 {
-		testenv.Missing(t, errors.New("the kernel has no IPv6"))
+		hostenv.Missing(t, errors.New("the kernel has no IPv6"))
 	}
 	n.update(func(c *cluster) { c.clusterIPs = []netip.AddrPort{clusterIP6} })
 	n.noServiceEnv = true

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/dnsguard/dnsguard/e2e/testbed"
+	"github.com/dnsguard/dnsguard/e2e/testbed/hostenv"
 	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
@@ -15,7 +16,7 @@ func TestSmoke(t *testing.T) {
 	t.Parallel()
 	testenv.Require(t)
 	if err := testbed.InterceptionAvailable(); err != nil {
-		testenv.Missing(t, err)
+		hostenv.Missing(t, err)
 	}
 
 	n := newNode(t)

@@ -11,6 +11,7 @@ import (
 
 	"github.com/dnsguard/dnsguard/e2e/robustness/check"
 	"github.com/dnsguard/dnsguard/e2e/testbed"
+	"github.com/dnsguard/dnsguard/e2e/testbed/hostenv"
 	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
@@ -86,7 +87,7 @@ func newWorld(t *testing.T, p programs, s schedule) *world {
 	n.daemon = d
 	d.node = n
 	if !n.IPv6 {
-		testenv.Missing(t, errors.New("the kernel has no IPv6"))
+		hostenv.Missing(t, errors.New("the kernel has no IPv6"))
 	}
 
 	if !w.onBoth((*node).populate) {

@@ -26,6 +26,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/dnsguard/dnsguard/e2e/testbed"
+	"github.com/dnsguard/dnsguard/e2e/testbed/hostenv"
 	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
@@ -417,7 +418,7 @@ func TestRegisterCgroup(t *testing.T) {
 	l := testenv.New(t)
 	parent, err := testbed.CurrentCgroup()
 	if err != nil {
-		testenv.Missing(t, err)
+		hostenv.Missing(t, err)
 	}
 	register := func() *os.File {
 		dir, err := os.MkdirTemp(parent, "dnsguard-test-") //nolint:usetesting // creates a cgroup
@@ -464,7 +465,7 @@ func TestObjects(t *testing.T) {
 		return data
 	}
 	if version, _, _ := strings.Cut(run("clang-14", "--version"), "\n"); !strings.HasPrefix(version, "Debian clang version 14.0.6") {
-		testenv.Missing(t, fmt.Errorf("clang-14 from Debian 12 (found %s); see CONTRIBUTING.md", version))
+		hostenv.Missing(t, fmt.Errorf("clang-14 from Debian 12 (found %s); see CONTRIBUTING.md", version))
 	}
 	flags := strings.Fields(string(regexp.MustCompile(`-cflags "(.*)"`).FindSubmatch(read("generate.go"))[1]))
 	for _, name := range []string{"socket", "tc"} {

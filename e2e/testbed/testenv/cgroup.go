@@ -19,6 +19,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/dnsguard/dnsguard/e2e/testbed"
+	"github.com/dnsguard/dnsguard/e2e/testbed/hostenv"
 )
 
 // cgroup is a control group, v1 or v2.
@@ -112,7 +113,7 @@ func newCgroup(t testing.TB, controller string, configure func(cgroup) error) cg
 	Require(t)
 	g, err := createCgroup(controller, configure)
 	if err != nil {
-		Missing(t, fmt.Errorf("create a %s cgroup: %w", controller, err))
+		hostenv.Missing(t, fmt.Errorf("create a %s cgroup: %w", controller, err))
 	}
 	t.Cleanup(func() {
 		if err := g.Remove(); err != nil {

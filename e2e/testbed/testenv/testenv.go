@@ -26,7 +26,7 @@ func Require(t testing.TB) {
 	t.Helper()
 	Long(t)
 	if err := available(); err != nil {
-		Missing(t, err)
+		hostenv.Missing(t, err)
 	}
 }
 
@@ -40,17 +40,11 @@ func Long(t testing.TB) {
 	}
 }
 
-// Missing skips the test because a prerequisite is missing, or fails it; see [hostenv.Missing].
-func Missing(t testing.TB, err error) {
-	t.Helper()
-	hostenv.Missing(t, err)
-}
-
-// Must ends the test on an error. A program that is not installed counts as Missing.
+// Must ends the test on an error. A program that is not installed counts as [hostenv.Missing].
 func Must(t testing.TB, err error) {
 	t.Helper()
 	if errors.Is(err, exec.ErrNotFound) {
-		Missing(t, err)
+		hostenv.Missing(t, err)
 	}
 	if err != nil {
 		t.Fatal(err)
@@ -129,7 +123,7 @@ func StartDataplane(t testing.TB, tb *testbed.Testbed, c testbed.DataplaneConfig
 	t.Helper()
 	d, err := tb.StartDataplane(c)
 	if errors.Is(err, testbed.ErrNoDataplane) {
-		Missing(t, err)
+		hostenv.Missing(t, err)
 	}
 	Must(t, err)
 	return d
