@@ -21,7 +21,9 @@ import (
 // instead of the working tree.
 const BinaryEnv = "DNSGUARD_TEST_BINARY"
 
-// Require skips the test in short mode, or if the host cannot run a testbed.
+// Require skips the test in short mode, or if the host cannot run a testbed. It also skips in a
+// user namespace. Root can create a testbed there, but cannot load eBPF, install the daemon's
+// nftables rules, or return to the host's network namespace.
 func Require(t testing.TB) {
 	t.Helper()
 	Long(t)
@@ -30,7 +32,15 @@ func Require(t testing.TB) {
 	}
 }
 
-var available = sync.OnceValue(testbed.Available) //nolint:gochecknoglobals // the probe runs once per process
+//nolint:gochecknoglobals // the probe runs once per process
+var available = sync.OnceValue(func() error {
+	const initialInode = 0xEFFFFFFD // PROC_USER_INIT_INO, fixed since Linux 3.8 (commit 98f842e675f9)
+	var ns unix.Stat_t
+	if err := unix.Stat("/proc/self/ns/user", &ns); err == nil && ns.Ino != initialInode {
+		return errors.New("root outside a user namespace")
+	}
+	return testbed.Available()
+})
 
 // Long skips the test in short mode, which `make test` uses.
 func Long(t testing.TB) {
