@@ -26,8 +26,9 @@ func (l level) omitted() string {
 	return [...]string{
 		onLoopback: "Without network namespaces, the conntrack guard and the eBPF datapath are left out: " +
 			`run "sudo make demo" on a host or in a privileged container.`,
-		withoutEBPF: `The eBPF datapath is left out: run "sudo make demo", on Linux 5.14 or later.`,
-		withEBPF:    "",
+		withoutEBPF: `The eBPF datapath is left out: run "sudo make demo" ` +
+			"on a kernel that meets docs/reference/requirements.md.",
+		withEBPF: "",
 	}[l]
 }
 
