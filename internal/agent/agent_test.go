@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"os"
 	"strings"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -15,6 +16,8 @@ import (
 	"github.com/dnsguard/dnsguard/e2e/testbed/hostenv"
 	"github.com/dnsguard/dnsguard/internal/config"
 	"github.com/dnsguard/dnsguard/internal/finding"
+	"github.com/dnsguard/dnsguard/internal/health"
+	"github.com/dnsguard/dnsguard/resolver/upstream"
 )
 
 func TestMain(m *testing.M) {
@@ -39,8 +42,8 @@ func writeFile(t *testing.T, path, text string) {
 	}
 }
 
-// started returns an agent without sockets or an event loop.
-func started(t *testing.T, text string) *agent {
+// started returns an agent without listeners or an event loop. options apply before it starts.
+func started(t *testing.T, text string, options ...func(*agent)) *agent {
 	t.Helper()
 	cfg := parse(t, text)
 	cfg.Listen = nil
@@ -52,10 +55,22 @@ func started(t *testing.T, text string) *agent {
 			t.Error(err)
 		}
 	})
+	for _, option := range options {
+		option(a)
+	}
 	if err := a.start(ctx, cfg); err != nil {
 		t.Fatal(err)
 	}
 	return a
+}
+
+// refuseProbes makes all health checks fail without a socket. A read from a real one stops
+// synctest's clock, and would never return on a host whose firewall drops ICMP errors.
+func refuseProbes(a *agent) {
+	a.health.Close()
+	a.health = health.New(func(context.Context, upstream.Path, []byte, uint16) (uint16, error) {
+		return 0, syscall.ECONNREFUSED
+	})
 }
 
 // standalone is a configuration without a cluster.
@@ -64,7 +79,7 @@ const standalone = "upstreams: [{servers: ['127.0.0.1:9']}]\nkubernetes: {source
 // A read of the configuration file that never returns stands for a deadlock in the loop.
 func TestBlockedLoopIsNotLive(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		a := started(t, standalone)
+		a := started(t, standalone, refuseProbes)
 		block := make(chan struct{}, 1)
 		release := make(chan struct{})
 		a.options.Path = "config.yaml"
@@ -98,7 +113,7 @@ func TestBlockedLoopIsNotLive(t *testing.T) {
 // The upstream never responds, so the daemon does not become ready.
 func TestStuckStartLogsWarning(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		a := started(t, standalone)
+		a := started(t, standalone, refuseProbes)
 		var log strings.Builder
 		a.conditions = finding.NewConditions(slog.New(slog.NewTextHandler(&log, nil)))
 

@@ -1,13 +1,17 @@
 package hostenv
 
 import (
+	"cmp"
+	"errors"
 	"fmt"
 	"net"
 	"net/netip"
 	"os"
 	"regexp"
 	"strings"
+	"syscall"
 	"testing"
+	"time"
 )
 
 // RequireEnv names the environment variable that, set to 1, turns the skips of
@@ -47,6 +51,25 @@ func bind(addr netip.Addr) error {
 		return err
 	}
 	return conn.Close()
+}
+
+// RequireRefused calls [Missing] unless a UDP datagram to addr gets an ICMP port unreachable error.
+// A firewall rule against ping often drops all ICMP, even on loopback.
+func RequireRefused(t testing.TB, addr netip.AddrPort) {
+	t.Helper()
+	conn, err := net.DialUDP("udp", nil, net.UDPAddrFromAddrPort(addr))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = conn.Close() }()
+
+	buf := make([]byte, 1)
+	_, writeErr := conn.Write(buf)
+	deadlineErr := conn.SetReadDeadline(time.Now().Add(10 * time.Second)) // allows for a host that stalls
+	_, readErr := conn.Read(buf)
+	if !errors.Is(readErr, syscall.ECONNREFUSED) {
+		Missing(t, fmt.Errorf("ICMP errors from a closed port: %w", cmp.Or(writeErr, deadlineErr, readErr)))
+	}
 }
 
 // SocketDir returns a directory for Unix sockets, which is removed when the test ends. A socket's
