@@ -4,7 +4,7 @@ PLUGINS ?= linux/amd64 linux/arm64 darwin/amd64 darwin/arm64 windows/amd64
 TOOLS   := .cache/bin/.built
 LINUX   := $(filter Linux,$(shell uname -s))
 ROOT    := $(filter 0,$(shell id -u))
-BUILD    = go build -buildvcs=false -ldflags '-s -w -X main.version=$(VERSION)' -o bin/
+BUILD    = go build -buildvcs=false -ldflags '-s -w -X "main.version=$(VERSION)"' -o bin/
 # "make demo" and "make test" start scripts with bash, since some programs unpack a ZIP without file modes.
 CHOWN   := bash scripts/restore-owner.sh
 
@@ -13,10 +13,11 @@ export CGO_ENABLED := 0
 export GOFLAGS     += -trimpath
 # sudo removes Go's standard directory from PATH.
 export PATH := $(PATH):/usr/local/go/bin
-# The go command would refuse to run below a go.work that does not list this module.
-export GOWORK := off
-# With CDPATH, a script's "cd scripts/.." can lead to another project.
-unexport CDPATH
+# The go command would fail in GOPATH mode, or below a go.work that does not list this module.
+export GO111MODULE := on
+export GOWORK      := off
+# With CDPATH, a script's "cd scripts/.." can lead to another project. POSIX mode rejects function names with a hyphen.
+unexport CDPATH POSIXLY_CORRECT
 
 .PHONY: build dist release demo check check-tests test-long test-all test test-race test-kernel test-system test-deploy
 .PHONY: test-load test-robustness test-cluster test-kernels test-node-race test-random fuzz lint vulncheck fmt
