@@ -22,9 +22,7 @@ import (
 // A change to resolv.conf during an outage must not make the DNS Service look healthy.
 func TestNewForwarderWhileDown(t *testing.T) {
 	const clusterIP = "127.99.99.99"
-	if _, err := dns.Exchange(new(dns.Msg).SetQuestion("localhost.", dns.TypeA), clusterIP+":53"); err == nil {
-		hostenv.Missing(t, fmt.Errorf("a host on which no DNS server answers at %s", clusterIP))
-	}
+	hostenv.RequireNoDNS(t, netip.MustParseAddr(clusterIP))
 	t.Setenv("KUBE_DNS_SERVICE_HOST", clusterIP)
 	resolvConf := filepath.Join(t.TempDir(), "resolv.conf")
 	writeFile(t, resolvConf, "nameserver 127.99.99.1\n")

@@ -1,7 +1,6 @@
 package hostenv
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"net"
@@ -12,6 +11,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/miekg/dns"
 )
 
 // RequireEnv names the environment variable that, set to 1, turns the skips of
@@ -53,23 +54,28 @@ func bind(addr netip.Addr) error {
 	return conn.Close()
 }
 
-// RequireRefused calls [Missing] unless a UDP datagram to addr gets an ICMP port unreachable error.
+// RequireRefused calls [Missing] unless a UDP query to addr gets an ICMP port unreachable error.
 // A firewall rule against ping often drops all ICMP, even on loopback.
 func RequireRefused(t testing.TB, addr netip.AddrPort) {
 	t.Helper()
-	conn, err := net.DialUDP("udp", nil, net.UDPAddrFromAddrPort(addr))
-	if err != nil {
-		t.Fatal(err)
+	if !errors.Is(query(addr), syscall.ECONNREFUSED) {
+		Missing(t, errors.New("ICMP errors on loopback; see the host's firewall"))
 	}
-	defer func() { _ = conn.Close() }()
+}
 
-	buf := make([]byte, 1)
-	_, writeErr := conn.Write(buf)
-	deadlineErr := conn.SetReadDeadline(time.Now().Add(10 * time.Second)) // allows for a host that stalls
-	_, readErr := conn.Read(buf)
-	if !errors.Is(readErr, syscall.ECONNREFUSED) {
-		Missing(t, fmt.Errorf("ICMP errors from a closed port: %w", cmp.Or(writeErr, deadlineErr, readErr)))
+// RequireNoDNS calls [Missing] if a DNS server answers on UDP port 53 of addr. By default, dnsmasq
+// answers on every loopback address.
+func RequireNoDNS(t testing.TB, addr netip.Addr) {
+	t.Helper()
+	if query(netip.AddrPortFrom(addr, 53)) == nil {
+		Missing(t, fmt.Errorf("a host on which no DNS server answers at %v", addr))
 	}
+}
+
+func query(server netip.AddrPort) error {
+	client := dns.Client{Timeout: 10 * time.Second} // allows for a host that stalls
+	_, _, err := client.Exchange(new(dns.Msg).SetQuestion("localhost.", dns.TypeA), server.String())
+	return err
 }
 
 // SocketDir returns a directory for Unix sockets, which is removed when the test ends. A socket's

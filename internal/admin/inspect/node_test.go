@@ -12,6 +12,7 @@ import (
 	"github.com/google/go-cmp/cmp/cmpopts"
 	"github.com/miekg/dns"
 
+	"github.com/dnsguard/dnsguard/e2e/testbed/hostenv"
 	"github.com/dnsguard/dnsguard/internal/admin/inspect"
 	"github.com/dnsguard/dnsguard/internal/admin/inspect/inspecttest"
 	"github.com/dnsguard/dnsguard/internal/admin/status"
@@ -40,11 +41,18 @@ func TestStatus(t *testing.T) {
 	if len(s.Failures) != 1 || s.Failures[0].Pod != inspecttest.Client {
 		t.Errorf("failed lookups: got %+v, want one of %s", s.Failures, inspecttest.Client)
 	}
-	for _, kind := range []finding.Kind{finding.StaleRules, finding.ConfigRejected} {
+
+	wantFinding := func(t *testing.T, kind finding.Kind) {
+		t.Helper()
 		if !slices.ContainsFunc(s.Findings, func(f finding.Finding) bool { return f.Is(kind) }) {
 			t.Errorf("%s is not among %v", kind.Code, s.Findings)
 		}
 	}
+	wantFinding(t, finding.ConfigRejected)
+	t.Run("silent Service", func(t *testing.T) {
+		hostenv.RequireNoDNS(t, n.State().Service[0])
+		wantFinding(t, finding.StaleRules)
+	})
 }
 
 func TestFlows(t *testing.T) {
