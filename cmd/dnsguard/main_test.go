@@ -14,6 +14,7 @@ import (
 
 func TestMain(m *testing.M) {
 	hostenv.UnsetClusterVariables()
+	hostenv.UnsetTempDirIfRoot()
 	m.Run()
 }
 

@@ -90,6 +90,16 @@ func SocketDir(t testing.TB) string {
 	return dir
 }
 
+// UnsetTempDirIfRoot makes root use /tmp. Call it in packages that run the daemon in the test's own
+// process. The daemon drops that process's capabilities, and root could then no longer write to a
+// TMPDIR or GOTMPDIR that "sudo -E" inherited from a user.
+func UnsetTempDirIfRoot() {
+	if os.Geteuid() == 0 {
+		_ = os.Unsetenv("TMPDIR") // cannot fail for a valid name
+		_ = os.Unsetenv("GOTMPDIR")
+	}
+}
+
 // clusterVariable matches the names of the environment variables that dnsguard or client-go reads.
 // It omits those for a proxy, which the go command needs and which do not apply to loopback.
 var clusterVariable = regexp.MustCompile(`^(KUBE.*|NODE_NAME|POD_NAMESPACE|RELEASE_NAME|DISABLE_HTTP2|HTTP2_.*)$`)
