@@ -72,7 +72,7 @@ func startUpstream(t *testing.T, address string) netip.AddrPort {
 	done := make(chan error)
 	go func() { done <- s.ActivateAndServe() }()
 	t.Cleanup(func() {
-		_ = s.Shutdown()
+		_ = pc.Close() // unlike Shutdown, this also stops a server that has yet to start
 		<-done
 	})
 	return pc.LocalAddr().(*net.UDPAddr).AddrPort()

@@ -59,7 +59,7 @@ func serveAAAA(t *testing.T) string {
 	ended := make(chan error, 1)
 	go func() { ended <- server.ActivateAndServe() }()
 	t.Cleanup(func() {
-		_ = server.Shutdown()
+		_ = conn.Close() // unlike Shutdown, this also stops a server that has yet to start
 		<-ended
 	})
 	return fmt.Sprintf(`upstreams: [{servers: ['%v']}]
