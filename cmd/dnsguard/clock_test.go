@@ -29,6 +29,9 @@ func TestNoWallClock(t *testing.T) {
 			if err != nil || d.IsDir() || !strings.HasSuffix(path, ".go") || strings.HasSuffix(path, "_test.go") {
 				return err
 			}
+			if strings.HasPrefix(d.Name(), ".") { // such as an editor's lock file, which the go command also ignores
+				return nil
+			}
 			for _, where := range readsWallClock(t, path) {
 				t.Errorf("%s: drops the monotonic clock reading", where)
 			}
