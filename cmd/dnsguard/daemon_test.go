@@ -294,10 +294,10 @@ func TestRun(t *testing.T) {
 	})
 
 	t.Run("no warnings", func(t *testing.T) {
-		// The daemon always reads this directory. If the host runs a CoreDNS of its own, the daemon
-		// rightly warns that it does not serve the cluster's domain.
-		if _, err := os.Stat("/etc/coredns"); err == nil {
-			hostenv.Missing(t, errors.New("a host without /etc/coredns"))
+		// The daemon always reads this file. If the host runs a CoreDNS of its own, the daemon rightly
+		// warns that the Corefile does not serve the cluster's domain.
+		if _, err := os.Stat("/etc/coredns/Corefile"); err == nil {
+			hostenv.Missing(t, errors.New("a host without /etc/coredns/Corefile"))
 		}
 		for _, path := range []string{"/healthz", "/readyz"} {
 			if body, err := r.get(path); body != "ok" {
