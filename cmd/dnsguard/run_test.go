@@ -19,6 +19,7 @@ func TestQueryLogReaderExits(t *testing.T) {
 		os.Exit(execute(context.Background(), os.Stdout, os.Stderr, []string{"run", "--config", file, "--log.queries=all"}))
 	}
 	r := &running{t: t, log: new(lines), listen: freeAddr(), http: freeAddr().String(), control: filepath.Join(hostenv.SocketDir(t), "control.sock"), code: make(chan int, 1)}
+	// An earlier test may have dropped the capabilities that root needs to reach os.Args[0].
 	cmd := exec.CommandContext(t.Context(), "/proc/self/exe", "-test.run=^"+t.Name()+"$")
 	cmd.Env = append(os.Environ(), variable+"="+writeFile(t, "config.yaml", r.configuration(r.listen, startUpstream(t, "192.0.2.1"), "")))
 	cmd.Stderr = r.log
