@@ -94,10 +94,16 @@ func SocketDir(t testing.TB) string {
 // process. The daemon drops that process's capabilities, and root could then no longer write to a
 // TMPDIR or GOTMPDIR that "sudo -E" inherited from a user.
 func UnsetTempDirIfRoot() {
-	if os.Geteuid() == 0 {
-		_ = os.Unsetenv("TMPDIR") // cannot fail for a valid name
-		_ = os.Unsetenv("GOTMPDIR")
+	if os.Geteuid() != 0 {
+		return
 	}
+	probe, err := os.MkdirTemp("/tmp", "dnsguard")
+	if err != nil {
+		return // in a sandbox, only TMPDIR may be writable
+	}
+	_ = os.Remove(probe)
+	_ = os.Unsetenv("TMPDIR") // cannot fail for a valid name
+	_ = os.Unsetenv("GOTMPDIR")
 }
 
 // clusterVariable matches the names of the environment variables that dnsguard or client-go reads.
