@@ -299,9 +299,9 @@ func TestRun(t *testing.T) {
 		if _, err := os.Stat("/etc/coredns/Corefile"); err == nil {
 			hostenv.Missing(t, errors.New("a host without /etc/coredns/Corefile"))
 		}
-		for _, path := range []string{"/healthz", "/readyz"} {
-			if body, err := r.get(path); body != "ok" {
-				t.Errorf("%s returned %q, %v", path, body, err)
+		for _, ready := range []string{"--ready=false", "--ready"} {
+			if _, out, err := runCLI(t, "health", ready, "--control", r.control, "--timeout", patience.String()); out != "ok\n" {
+				t.Errorf("health %s: %q, %q", ready, out, err)
 			}
 		}
 		for accept, want := range map[string]string{"application/json": `"severity": "fine",`, "text/html": "<h1>DNS on this node is fine.</h1>"} {
