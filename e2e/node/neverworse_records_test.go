@@ -4,6 +4,7 @@ package node
 
 import (
 	"fmt"
+	"maps"
 	"net"
 	"net/netip"
 	"os"
@@ -267,6 +268,41 @@ func TestClientDependentCorefile(t *testing.T) {
 	}
 	n.update(func(c *cluster) { c.annotations = `dnsguard.io/skip-safety-checks: "true"` })
 	n.awaitIntercepted(pods[0], clusterIP4)
+}
+
+// TestRewriteWithMetadata checks that each pod gets the Service of its own namespace. dnsguard's
+// query would come from the node, which CoreDNS takes for a host-network pod in kube-system.
+func TestRewriteWithMetadata(t *testing.T) {
+	t.Parallel()
+	const rule = `rewrite name regex ^([^.]+)\.example\.$ {1}.{kubernetes/client-namespace}.svc.cluster.local. metadata answer auto`
+	corefile := strings.Replace(withPlugin("metadata\n"+rule), "pods insecure", "pods verified", 1)
+	for name, others := range map[string]map[string]testbed.ServiceSpec{
+		"no db in kube-system": nil,
+		"db in kube-system":    {"kube-system/db": {ClusterIPs: []string{"10.96.9.1"}}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			withControl(t, func(t *testing.T, guarded bool) {
+				n := newCoreDNSNodeWithoutPods(t, corefile, func(c *cluster) {
+					c.services["shop/db"] = testbed.ServiceSpec{ClusterIPs: []string{"10.96.8.1"}}
+					maps.Copy(c.services, others)
+				})
+				shop := resolvingPod{Pod: n.addPod("shop/web"), namespace: "shop"}
+				pay := resolvingPod{Pod: n.addPod("pay/api"), namespace: "pay"}
+				n.startCoreDNS()
+				d := n.startIf(guarded, noAccessCheck)
+
+				n.expectLookups(shop, clusterIP4, map[string]string{"db.example.": "10.96.8.1"})
+				n.expectLookups(pay, clusterIP4, map[string]string{"db.example.": "10.96.7.6"})
+				if guarded {
+					const want = "Corefile:4: rewrite uses a metadata label"
+					if _, out := n.command("status", "--config", d.config); !strings.Contains(out, want) {
+						t.Errorf("status lacks %q:\n%s", want, out)
+					}
+				}
+			})
+		})
+	}
 }
 
 // TestAutopath checks that glibc's lookups reach a CoreDNS that expands search lists itself.

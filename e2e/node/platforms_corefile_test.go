@@ -80,6 +80,8 @@ func TestHarmlessCorefileLines(t *testing.T) {
 		"shed":            "shed",
 		"Tencent Cloud's": "template ANY HINFO . {\nrcode NXDOMAIN\n}",
 		"acl for TXT":     "acl {\nblock type TXT\n}",
+		"label in log":    "metadata\nlog . {/kubernetes/client-namespace}",
+		"GCP's metadata":  "rewrite name exact metadata metadata.cloud.test",
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

@@ -20,6 +20,9 @@ func (c Corefile) CheckCacheable() error {
 	for _, block := range c {
 		for _, plugin := range block.Body {
 			err := checkPlugin(plugin)
+			if err == nil && !PreservesRecords(plugin.Name()) {
+				err = checkLines(plugin, hasMetadataLabel, "uses a metadata label, which can describe the client")
+			}
 			if err != nil && !errors.Is(err, ErrUnknownPlugin) {
 				return err
 			}
@@ -58,7 +61,8 @@ func PreservesRecords(plugin string) bool {
 	return false
 }
 
-// checkPlugin returns nil if a plugin is known to give all clients the same answer.
+// checkPlugin returns nil if a plugin is known to give all clients the same answer, provided that
+// it uses no metadata label.
 func checkPlugin(p Directive) error {
 	switch p.Name() {
 	case "any", "auto", "azure", "chaos", "clouddns", "dns64", "dnssec", "erratic", "etcd", "file", "forward", "grpc",
@@ -90,6 +94,22 @@ func checkLines(p Directive, dependent func(Directive) bool, why string) error {
 		}
 	}
 	return nil
+}
+
+// metadataLabel matches the start of a placeholder such as {kubernetes/client-namespace}.
+var metadataLabel = regexp.MustCompile(`{/?[\w.-]+/`)
+
+// hasMetadataLabel reports whether a line may insert metadata. Since CoreDNS 1.15, a label in the TO
+// of "rewrite name regex FROM TO metadata" can give each namespace its own answer. The word
+// "metadata" alone proves nothing: it is also a host name on GCP.
+func hasMetadataLabel(line Directive) bool {
+	args := line.allArgs()
+	for i := 1; i < len(args); i++ {
+		if args[i] == "metadata" && hasVariable(args[i-1]) { // the variable may hold the label
+			return true
+		}
+	}
+	return slices.ContainsFunc(line.Words, metadataLabel.MatchString)
 }
 
 // matchesSource reports whether an acl rule, "ACTION [type QTYPE...] [net SOURCE...]",
