@@ -6,6 +6,8 @@ package node
 
 import (
 	"errors"
+	"io/fs"
+	"maps"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -18,37 +20,126 @@ import (
 	"github.com/dnsguard/dnsguard/internal/corefile"
 )
 
-// coreDNSSource returns a file of the pinned CoreDNS.
-func coreDNSSource(t *testing.T, name string) string {
+// coreDNSSource returns the source tree of the pinned CoreDNS.
+func coreDNSSource(t *testing.T) fs.FS {
 	t.Helper()
 	tool(t, "e2e/tools/coredns") // downloads the module
 	list := exec.CommandContext(t.Context(), "go", "list", "-m", "-f", "{{.Dir}}", "github.com/coredns/coredns")
 	list.Dir = filepath.Join(root, "e2e/tools")
 	dir, err := list.Output()
 	must(t, err)
-	text, err := os.ReadFile(filepath.Join(strings.TrimSpace(string(dir)), name))
+	return os.DirFS(strings.TrimSpace(string(dir)))
+}
+
+func readSource(t *testing.T, source fs.FS, name string) string {
+	t.Helper()
+	text, err := fs.ReadFile(source, name)
 	must(t, err)
 	return string(text)
+}
+
+// coreDNSPlugins maps the name of each plugin to its package, which is normally below plugin/.
+func coreDNSPlugins(t *testing.T, source fs.FS) map[string]string {
+	t.Helper()
+	plugins := map[string]string{}
+	for line := range strings.Lines(readSource(t, source, "plugin.cfg")) {
+		name, pkg, ok := strings.Cut(strings.TrimSpace(line), ":")
+		if ok && !strings.HasPrefix(line, "#") {
+			plugins[name] = pkg
+		}
+	}
+	if len(plugins) == 0 {
+		t.Fatal("plugin.cfg lists no plugin")
+	}
+	return plugins
+}
+
+// checkPlugin returns the result of the Corefile check for a plugin without options.
+func checkPlugin(name string) error {
+	return corefile.Corefile{{Body: []corefile.Directive{{Words: []string{name}}}}}.CheckCacheable()
 }
 
 // An unclassified plugin turns the cache off on every node, so an upgrade of the pinned CoreDNS
 // must not add one.
 func TestEveryCoreDNSPluginIsClassified(t *testing.T) {
 	t.Parallel()
-	var plugins int
-	for line := range strings.Lines(coreDNSSource(t, "plugin.cfg")) {
-		name, _, ok := strings.Cut(line, ":")
-		if !ok || strings.HasPrefix(line, "#") {
-			continue
-		}
-		plugins++
-		c := corefile.Corefile{{Body: []corefile.Directive{{Words: []string{name}}}}}
-		if errors.Is(c.CheckCacheable(), corefile.ErrUnknownPlugin) {
+	for name := range coreDNSPlugins(t, coreDNSSource(t)) {
+		if errors.Is(checkPlugin(name), corefile.ErrUnknownPlugin) {
 			t.Errorf("%s is not classified in internal/corefile/allowlist.go", name)
 		}
 	}
-	if plugins == 0 {
-		t.Error("plugin.cfg lists no plugin")
+}
+
+// readsClient matches Go code that reads the client's address, subnet or metadata. CoreDNS's
+// packages replacer and expression do that for their callers.
+var readsClient = regexp.MustCompile(`\.(IP|Port|Family|RemoteAddr)\(\)|EDNS0_SUBNET|metadata\.(ValueFuncs?|Labels)\(|/pkg/(replacer|expression)"`)
+
+// clientReaders lists the files that match readsClient, in allowed plugins and in the code that
+// plugins share, and says why each is safe.
+var clientReaders = map[string]string{
+	"acl/acl.go":                     "the check rejects net",
+	"cache/cache.go":                 "only wraps the ResponseWriter",
+	"cache/handler.go":               "reads zone/wildcard, and passes metadata on to a refresh",
+	"dns64/dns64.go":                 "the check rejects it without allow_ipv4 if there are two IP families",
+	"dnstap/handler.go":              "only logs",
+	"dnstap/setup.go":                "only logs",
+	"dnstap/writer.go":               "only logs",
+	"file/file.go":                   "only logs",
+	"file/notify.go":                 "checks the source of a NOTIFY, which is not cached",
+	"forward/dnstap.go":              "only logs",
+	"geoip/geoip.go":                 "only provides metadata",
+	"kubernetes/autopath.go":         "the check rejects autopath",
+	"kubernetes/metadata.go":         "only provides metadata",
+	"local/local.go":                 "only logs",
+	"log/json.go":                    "only logs",
+	"log/log.go":                     "only logs",
+	"log/setup.go":                   "only logs",
+	"loop/loop.go":                   "only logs",
+	"metadata/provider.go":           "only stores metadata",
+	"metrics/vars/report.go":         "only counts",
+	"pkg/expression/expression.go":   "its callers are listed",
+	"pkg/proxyproto/tlv_listener.go": "the check rejects proxyproto",
+	"pkg/replacer/replacer.go":       "its callers are listed",
+	"plugin.go":                      "only wraps the ResponseWriter",
+	"rewrite/edns0.go":               "the check rejects edns0",
+	"rewrite/name_metadata.go":       "the check rejects metadata labels",
+	"template/template.go":           "the check rejects .Remote, .Meta, var and expr",
+	"trace/trace.go":                 "only traces",
+}
+
+// An allowed plugin can gain an option that depends on the client, as rewrite did in CoreDNS 1.15.
+// Pods would then get each other's answers.
+func TestEveryReadOfTheClientIsClassified(t *testing.T) {
+	t.Parallel()
+	source := coreDNSSource(t)
+	plugins, err := fs.Sub(source, "plugin")
+	must(t, err)
+	rejected := map[string]bool{}
+	for name, pkg := range coreDNSPlugins(t, source) {
+		rejected[pkg] = checkPlugin(name) != nil
+	}
+
+	unseen := maps.Clone(clientReaders)
+	must(t, fs.WalkDir(plugins, ".", func(file string, _ fs.DirEntry, err error) error {
+		if rejected[file] {
+			return fs.SkipDir
+		}
+		if !strings.HasSuffix(file, ".go") || strings.HasSuffix(file, "_test.go") {
+			return err
+		}
+		read := readsClient.FindString(readSource(t, plugins, file))
+		if read == "" {
+			return nil
+		}
+		delete(unseen, file)
+		if clientReaders[file] == "" {
+			t.Errorf("CoreDNS's plugin/%s has %s: decide whether that lets an answer depend on the client. "+
+				"If so, reject the option in internal/corefile/allowlist.go. Then add the file to clientReaders.", file, read)
+		}
+		return nil
+	}))
+	for file := range unseen {
+		t.Errorf("CoreDNS's plugin/%s no longer matches readsClient: correct the pattern, or remove the file from clientReaders", file)
 	}
 }
 
@@ -58,7 +149,7 @@ func TestEveryCoreDNSOptionIsClassified(t *testing.T) {
 	t.Parallel()
 	for _, plugin := range []string{"forward", "cache"} {
 		syntax := regexp.MustCompile(`(?s)\n` + plugin + ` [^\n]*\.\.\.\]? \{\n(.*?)\n\}`)
-		options := syntax.FindStringSubmatch(coreDNSSource(t, "plugin/"+plugin+"/README.md"))
+		options := syntax.FindStringSubmatch(readSource(t, coreDNSSource(t), "plugin/"+plugin+"/README.md"))
 		if options == nil {
 			t.Fatalf("found no options of %s", plugin)
 		}
