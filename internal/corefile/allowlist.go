@@ -130,7 +130,8 @@ var (
 )
 
 func templateUsesClient(line Directive) bool {
-	if line.Name() == "var" || line.Name() == "expr" { // expressions can call client_ip()
+	// Expressions can call client_ip(). CoreDNS also accepts one on the line of "rcode CODE".
+	if slices.Contains(line.Words, "var") || slices.Contains(line.Words, "expr") {
 		return true
 	}
 	actions := templateAction.FindAllString(strings.Join(line.Words, " "), -1)

@@ -70,6 +70,7 @@ func TestCheckCacheable(t *testing.T) {
 		{"template IN TXT {\nanswer \"x TXT {{ .Message.Extra }}\"\n}", "Corefile:3: template"},
 		{"template IN TXT {\nanswer \"x TXT {{ print . }}\"\n}", "Corefile:3: template"},
 		{"template IN A {\nexpr client_ip() == '10.0.0.1'\n}", "Corefile:3: template"},
+		{"template IN A {\nrcode NXDOMAIN expr client_ip() == '10.0.0.1'\n}", "Corefile:3: template"},
 		{"dns64", "Corefile:2: dns64"},
 		{"dns64 {\nallow_ipv4\n}", ""},
 	} {
