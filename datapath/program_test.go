@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"github.com/cilium/ebpf"
+	"github.com/cilium/ebpf/btf"
 	"github.com/cilium/ebpf/rlimit"
 	"github.com/google/go-cmp/cmp"
 	"github.com/google/go-cmp/cmp/cmpopts"
@@ -596,6 +597,27 @@ func TestObject(t *testing.T) {
 	must(t, err)
 	if !bytes.Equal(compiled, _ProgramBytes) {
 		t.Error("program_bpfel.o is out of date: run go generate ./datapath")
+	}
+}
+
+// Raspberry Pi OS and many self-built kernels lack CONFIG_DEBUG_INFO_BTF.
+func TestObjectNeedsNoKernelBTF(t *testing.T) {
+	spec, err := loadProgram()
+	must(t, err)
+	var externs *btf.Datasec
+	if spec.Types.TypeByName(".ksyms", &externs) == nil {
+		t.Errorf("the object uses kfuncs or kernel variables: %v", externs.Vars)
+	}
+	for name, program := range spec.Programs {
+		for _, ins := range program.Instructions {
+			if relocation := btf.CORERelocationMetadata(&ins); relocation != nil {
+				t.Errorf("%s uses CO-RE: %v", name, relocation)
+			}
+			// Only through the kernel's BTF does the verifier accept a global function's context argument.
+			if f := btf.FuncMetadata(&ins); f != nil && f.Name != name && f.Linkage != btf.StaticFunc {
+				t.Errorf("%s calls the global function %s: make it static", name, f.Name)
+			}
+		}
 	}
 }
 

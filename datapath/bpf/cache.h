@@ -316,10 +316,9 @@ static __always_inline int has_version(volatile struct answer *a, __u64 version)
 }
 
 /* answer_query turns a plain UDP query into its cached response and returns the kind of hit,
- * or MISS or REWRITE_FAILED. It is a global function so that it is verified only once. Global
- * functions take no pointers except the context before Linux 5.12, commit e5069b9c23b3 ("bpf: Support
- * pointers in global func args"). */
-__noinline int answer_query(struct __sk_buff *skb, __u32 l4, __u64 pseudo, __u64 now)
+ * or MISS or REWRITE_FAILED. It has its own stack frame, so that its copy of the query does not add
+ * to the stack of the program's other calls. */
+static __noinline int answer_query(struct __sk_buff *skb, __u32 l4, __u64 pseudo, __u64 now)
 {
 	struct query q = {};
 	if (!load_query(skb, l4, &q))
