@@ -250,20 +250,40 @@ func (d *Datapath) CheckPermissions() error {
 	return err
 }
 
-// calibrateClock relates Go's monotonic clock to CLOCK_MONOTONIC, so that d.now needs no system
+// calibrateClock relates Go's monotonic clock to the kernel's, so that d.now needs no system
 // call. It keeps the best of several samples because the thread may be preempted between two
 // readings.
 func (d *Datapath) calibrateClock() error {
+	offset, err := monotonicOffset("/proc/self/timens_offsets")
+	if err != nil {
+		return fmt.Errorf("read the time namespace's offset: %w", err)
+	}
 	d.started = time.Now()
 	for range 4 {
 		var ts unix.Timespec
 		if err := unix.ClockGettime(unix.CLOCK_MONOTONIC, &ts); err != nil {
 			return fmt.Errorf("read the monotonic clock: %w", err)
 		}
-		epoch := time.Duration(ts.Nano()) - time.Since(d.started) // preemption makes it too early
+		epoch := time.Duration(ts.Nano()) - offset - time.Since(d.started) // preemption makes it too early
 		d.epoch = max(d.epoch, nanos(epoch))
 	}
 	return nil
+}
+
+// monotonicOffset returns what a time namespace adds to CLOCK_MONOTONIC, from a file in the format
+// of time_namespaces(7). bpf_ktime_get_ns has no such offset, so with a clock that is an hour ahead,
+// leases and the heartbeat would last an hour too long.
+func monotonicOffset(file string) (time.Duration, error) {
+	text, err := os.ReadFile(file)
+	if errors.Is(err, fs.ErrNotExist) { // a kernel without CONFIG_TIME_NS
+		return 0, nil
+	}
+	if err != nil {
+		return 0, err
+	}
+	var sec, nsec int64
+	_, err = fmt.Sscanf(string(text), "monotonic %d %d", &sec, &nsec)
+	return time.Duration(sec)*time.Second + time.Duration(nsec), err
 }
 
 // now returns the time as bpf_ktime_get_ns does.

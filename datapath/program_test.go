@@ -699,6 +699,23 @@ func TestHasExpired(t *testing.T) {
 	}
 }
 
+func TestMonotonicOffset(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "timens_offsets")
+	if got, err := monotonicOffset(file); got != 0 || err != nil {
+		t.Errorf("without the file: got %v, %v; want 0", got, err)
+	}
+	for line, want := range map[string]time.Duration{
+		"monotonic           0         0": 0,
+		"monotonic        3600         0": time.Hour,
+		"monotonic         -60 250000000": -59750 * time.Millisecond,
+	} {
+		must(t, os.WriteFile(file, []byte(line+"\nboottime            7         0\n"), 0o600))
+		if got, err := monotonicOffset(file); got != want || err != nil {
+			t.Errorf("%q: got %v, %v; want %v", line, got, err, want)
+		}
+	}
+}
+
 // Root in a user namespace has all capabilities, so the error must not advise adding any.
 func TestLoadInUserNamespace(t *testing.T) {
 	const childEnv = "DNSGUARD_TEST_USERNS"

@@ -34,7 +34,7 @@ struct client {
 	struct address server;
 };
 
-/* State shared with the daemon through mmap. All times are CLOCK_MONOTONIC, in ns. */
+/* State shared with the daemon through mmap. All times are those of bpf_ktime_get_ns. */
 struct daemon_state {
 	__u64 heartbeat;
 	__s64 max_wait; /* misses are bypassed while the oldest record in the ring is older than this */

@@ -21,6 +21,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/dnsguard/dnsguard/e2e/testbed"
+	"github.com/dnsguard/dnsguard/e2e/testbed/hostenv"
 	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
@@ -98,6 +99,38 @@ func TestFailsOpen(t *testing.T) {
 
 			defer fault.repair(d, settings).stop()
 			n.awaitServed("after the fault", everyPath)
+		})
+	}
+}
+
+// TestTimeNamespace checks that leases and the heartbeat expire on time if the daemon's monotonic
+// clock differs from the one that eBPF programs read.
+func TestTimeNamespace(t *testing.T) {
+	t.Parallel()
+	testenv.Require(t)
+	// Earlier, only a child enters the namespace, and the test's signals would go to its parent. See
+	// commit 2b5f9dad32ed ("fs/exec: switch timens when a task gets a new mm").
+	testenv.RequireKernel(t, 6, 2)
+	for name, offset := range map[string]string{"ahead": "3600", "behind": "-60"} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			n := newNode(t)
+			n.launcher = []string{"unshare", "--time", "--monotonic=" + offset}
+			if _, err := n.Node.Run(t.Context(), "", n.launcher[0], append(n.launcher[1:], "true")...); err != nil {
+				hostenv.Missing(t, fmt.Errorf("time namespaces: %w", err))
+			}
+			d := n.start("a", withShortLease(n, shortHeartbeat)...)
+			hit := func() { must(t, n.query(n.pod.Namespace, "udp", clusterIP4, cachedName)) }
+
+			d.awaitKernelHit(hit)
+			allow := n.denyEgress(n.pod.IP4)
+			await(t, "the denied pod's answers to end", func() bool {
+				return !n.answers(n.pod.Namespace, "udp", clusterIP4, cachedName)
+			})
+			allow()
+
+			d.awaitKernelHit(hit)
+			d.hang()
 		})
 	}
 }

@@ -51,6 +51,7 @@ type node struct {
 	corefile     string   // mounted as /etc/coredns/Corefile, unless empty
 	resolvConf   string   // mounted as /etc/resolv.conf, unless empty
 	env          []string // additional environment variables
+	launcher     []string // a command that executes its arguments, such as unshare
 	noServiceEnv bool     // omit KUBE_DNS_SERVICE_HOST, as for a pod older than the Service
 }
 

@@ -120,9 +120,10 @@ func (n *node) program(out *logBuffer, args ...string) *testbed.Process {
 	if n.resolvConf != "" {
 		files["etc/resolv.conf"] = []byte(n.resolvConf)
 	}
+	argv := slices.Concat(n.launcher, []string{n.exe}, args)
 	p, err := n.Node.Start(testbed.Command{
-		Path:   n.exe,
-		Args:   args,
+		Path:   argv[0],
+		Args:   argv[1:],
 		Env:    env,
 		Stdout: out,
 		Stderr: out,
