@@ -4,8 +4,11 @@ import (
 	"bufio"
 	"context"
 	"encoding/json"
+	"flag"
 	"fmt"
 	"io"
+	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -100,6 +103,27 @@ func TestProtocols(t *testing.T) {
 				t.Errorf("code %d, output %q, errors %q", code, out, errs)
 			}
 		})
+	}
+}
+
+// The WebSocket handshake uses SHA-1, on which Go's strict FIPS mode panics. The mode is fixed when
+// a process starts, and the fake API server uses SHA-1 too, so only a child has it.
+func TestStrictFIPSMode(t *testing.T) {
+	const variable = "DNSGUARD_TEST_FIPS"
+	if os.Getenv(variable) != "" {
+		os.Exit(execute(t.Context(), os.Stdout, os.Stderr, flag.Args()))
+	}
+	c := newCluster(t)
+	c.addDaemon("n1", prints(0, "all is well\n", ""))
+	self, err := os.Executable()
+	if err != nil {
+		t.Fatal(err)
+	}
+	args := append([]string{"-test.run=^" + t.Name() + "$", "--"}, c.args("status --node n1")...)
+	child := exec.CommandContext(t.Context(), self, args...)
+	child.Env = append(os.Environ(), variable+"=1", "GODEBUG=fips140=only")
+	if out, err := child.CombinedOutput(); err != nil || !strings.HasPrefix(string(out), "all is well\n") {
+		t.Errorf("error %v, output:\n%s", err, out)
 	}
 }
 

@@ -3,6 +3,7 @@ package remote
 import (
 	"cmp"
 	"context"
+	"crypto/fips140"
 	"errors"
 	"fmt"
 	"io"
@@ -126,7 +127,9 @@ func (c *Client) run(ctx context.Context, d Daemon, stdin stdinMode, args []stri
 	executor, err := c.executor(request.URL())
 	if err == nil {
 		quiet := klog.NewContext(ctx, klog.Logger{}) // client-go would also log the errors that it returns
-		err = executor.StreamWithContext(quiet, streams)
+		// GODEBUG=fips140=only would panic on the SHA-1 in the WebSocket handshake, which is not used
+		// for security (RFC 6455, section 10.8). TLS remains limited to approved algorithms.
+		fips140.WithoutEnforcement(func() { err = executor.StreamWithContext(quiet, streams) })
 	}
 	return c.execError(ctx, err, d, args[0], string(*stderr))
 }
