@@ -393,11 +393,17 @@ func FuzzKernelHits(f *testing.F) {
 	}
 	query := pack(f, newQuery())
 	f.Add(pack(f, addresses(f, 1)), slices.Insert(query, len(query)-4, 0, 0), uint8(0), true) // zeros after the name
+	f.Add([]byte("0000\x00\x01000000\x00"), []byte("0"), uint8(0), true)                      // a truncated response
 	f.Fuzz(func(t *testing.T, reply, query []byte, age uint8, offload bool) {
-		if m := new(dns.Msg); m.Unpack(reply) == nil && len(m.Question) == 1 && len(query) < 1000 {
-			for _, family := range families {
-				runner{d, t}.compare(m, query, time.Duration(age)*time.Second, family, offload)
-			}
+		m := new(dns.Msg)
+		if m.Unpack(reply) != nil || len(m.Question) != 1 || len(query) >= 1000 {
+			return
+		}
+		if newEntry(t, m, 0) == (cache.Entry{}) { // the daemon gives the kernel only what it has cached
+			return
+		}
+		for _, family := range families {
+			runner{d, t}.compare(m, query, time.Duration(age)*time.Second, family, offload)
 		}
 	})
 }
