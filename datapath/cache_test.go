@@ -250,6 +250,7 @@ func (r runner) compare(reply *dns.Msg, query []byte, age time.Duration, f famil
 // The kernel's stale answer equals the daemon's, including its TTLs and extended error.
 func TestKernelStaleHits(t *testing.T) {
 	r := newRunner(t)
+	r.epoch -= nanos(2 * time.Second) // the kernel finds each answer 2 s old, and must not lower its TTLs
 	var want Counters
 	for _, c := range hitCases(t) {
 		entry, query := newEntry(t, c.reply, 0), c.query(t, 1)

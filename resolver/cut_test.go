@@ -76,6 +76,7 @@ func TestCuts(t *testing.T) {
 		"absent":         {want: "NXDOMAIN", forwarded: []string{cut + " A"}},
 		"the cut exists": {zone: zone{cut: "nothing", step: "A"}, want: "NOERROR | " + step + " A 192.0.2.1", forwarded: append(both, cut+" A")},
 		"the cut fails":  {zone: zone{cut: "fails", step: "A"}, want: "NOERROR | " + step + " A 192.0.2.1", forwarded: append(both, cut+" A")},
+		"truncated cut":  {zone: zone{cut: "truncated NXDOMAIN", step: "A"}, want: "NOERROR | " + step + " A 192.0.2.1", forwarded: append(both, cut+" A", cut+" A")},
 		"turned off":     {settings: withoutCuts, want: "NXDOMAIN", forwarded: both},
 		"DO":             {query: func(m *dns.Msg) { m.IsEdns0().SetDo() }, want: "NXDOMAIN", forwarded: both},
 		"client subnet": {want: "NXDOMAIN", forwarded: both, query: func(m *dns.Msg) {

@@ -383,3 +383,16 @@ func TestBlockRemovesTheAnswer(t *testing.T) {
 		})
 	}
 }
+
+// The extended error tells a client that a policy has refused the name (RFC 8914).
+func TestBlockKeepsItsExtendedError(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := &fakeForwarder{answer: servfail, marks: upstream.Response{Block: dns.ExtendedErrorCodeFiltered}}
+		c := newClient(t, newTestResolver(t, f), "10.0.0.1", UDP)
+		for _, source := range []string{"upstream", "cache"} {
+			if m := c.lookup("bad.example."); ede(m) != int(dns.ExtendedErrorCodeFiltered) || f.total() != 1 {
+				t.Errorf("from the %s, after %d upstream queries: want the extended error Filtered, got %v", source, f.total(), m)
+			}
+		}
+	})
+}

@@ -28,6 +28,9 @@ func (z zone) answer(t testing.TB) func(context.Context, *dns.Msg) error {
 		case has == "fails":
 			m.Rcode = dns.RcodeServerFailure
 			return nil
+		case has == "truncated NXDOMAIN":
+			m.Rcode = dns.RcodeNameError
+			m.Truncated = true
 		case !ok, broken && q.Qtype == dns.TypeAAAA:
 			m.Rcode = dns.RcodeNameError
 		case slices.Contains(strings.Fields(has), dns.TypeToString[q.Qtype]):

@@ -209,6 +209,23 @@ func TestTCPDrain(t *testing.T) {
 	})
 }
 
+// A query during the drain does not give its connection another idleTimeout.
+func TestTCPDrainIsNotExtended(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		srv := newTestServer(t, &fakeForwarder{answer: textOf(t)})
+		conn := pipeConn(t, srv)
+		start := time.Now()
+		down := make(chan error, 1)
+		go func() { down <- srv.Shutdown(t.Context()) }()
+		time.Sleep(drainGrace / 2)
+		mustWrite(t, conn, frame(t, query("example.com.", dns.TypeTXT)))
+		mustRead(t, conn)
+		if err := <-down; err != nil || time.Since(start) != drainGrace {
+			t.Errorf("Shutdown returned %v after %v, want nil after %v", err, time.Since(start), drainGrace)
+		}
+	})
+}
+
 // slowNames answers names that start with "slow" after a second, and others at once.
 func slowNames(answer func(context.Context, *dns.Msg) error) *fakeForwarder {
 	return &fakeForwarder{answer: func(ctx context.Context, m *dns.Msg) error {

@@ -26,6 +26,27 @@ func TestBudgetIsPerClient(t *testing.T) {
 	}
 }
 
+// Like a stub resolver, a client without tokens moves on to the next server after an error, but does
+// not send a slow query to every server.
+func TestNextServerWithoutBudget(t *testing.T) {
+	for name, tt := range map[string]struct {
+		first handler
+		sent  int
+	}{
+		"error": {servfail, 2},
+		"slow":  {delayed(900*ms, healthy), 1},
+	} {
+		bubble(t, name, func(t *testing.T) {
+			n := newServers(t, Auto, script(tt.first), healthy)
+			n.client(addr(0).Addr()).budget.add(-budgetSize)
+			n.expect(external, "NOERROR", 901*ms)
+			if sent, _ := n.drain(); len(sent) != tt.sent {
+				t.Errorf("sent %d queries, want %d", len(sent), tt.sent)
+			}
+		})
+	}
+}
+
 // A burst does not delay other clients. TestScorecard shows that it does not overflow the server.
 func TestBurstLimiter(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

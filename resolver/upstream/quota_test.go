@@ -40,6 +40,19 @@ func TestSlotsOfAllClientsAreLimited(t *testing.T) {
 	})
 }
 
+func TestClientBeyondItsReserveIsNotThrottled(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const queries = reservedSlots + 1
+		n := newServers(t, TCPOnly, when(under("silent."), drop, healthy))
+		wait := n.flood(1, queries)
+		time.Sleep(minRTO / 2)
+		if n.Throttled(addr(1).Addr(), queries) {
+			t.Error("the client is throttled, although shared slots are free")
+		}
+		wait()
+	})
+}
+
 func TestRetransmissionsOfAllClientsAreLimited(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const pods, queries = 20, 50

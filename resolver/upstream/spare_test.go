@@ -81,16 +81,31 @@ func TestConntrackFull(t *testing.T) {
 
 // The health check passes, as it may for some time after the path was slow.
 func TestUnansweredSYNsMoveToUDP(t *testing.T) {
+	for name, udp := range map[string]handler{"answered": healthy, "lost once": script(drop, healthy)} {
+		bubble(t, name, func(t *testing.T) {
+			n := newService(t, healthy).warm()
+			n.set(udp)
+			queryDeadline := time.Now().Add(defaultTimeout)
+			n.failDials(func(ctx context.Context, network string) error {
+				if deadline, _ := ctx.Deadline(); network == "tcp" && deadline.Equal(queryDeadline) {
+					return conntrackFull(ctx, network)
+				}
+				return nil
+			})
+			n.expect(tcpClients, "NOERROR", 2*time.Second)
+		})
+	}
+}
+
+// The connections succeed, but the resolver behind CoreDNS loses the queries of the first 1.5 s. It
+// answers only over TCP.
+func TestAnsweredSYNsStayOnTCP(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newService(t, healthy).warm()
-		queryDeadline := time.Now().Add(defaultTimeout)
-		n.failDials(func(ctx context.Context, network string) error {
-			if deadline, _ := ctx.Deadline(); network == "tcp" && deadline.Equal(queryDeadline) {
-				return conntrackFull(ctx, network)
-			}
-			return nil
-		})
-		n.expect(tcpClients, "NOERROR", 2*time.Second)
+		recovers := time.Now().Add(1500 * ms)
+		answers := func(r *received) bool { return !r.isUDP() && time.Now().After(recovers) }
+		n.set(script(when(answers, healthy, drop)))
+		n.expect(tcpClients, "NOERROR", 3100*ms)
 	})
 }
 
