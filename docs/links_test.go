@@ -16,7 +16,7 @@ import (
 func TestLinks(t *testing.T) {
 	root := os.DirFS("..")
 	pages := map[string]string{}
-	for _, pattern := range []string{"*.md", "docs/*.md", "docs/*/*.md", "bench/*.md", "e2e/*.md", "e2e/*/*.md", "deploy/helm/*/*.md"} {
+	for _, pattern := range []string{"*.md", "docs/*.md", "docs/*/*.md", "bench/*.md", "bench/*/*.md", "e2e/*.md", "e2e/*/*.md", "deploy/helm/*/*.md"} {
 		names, err := fs.Glob(root, pattern)
 		if err != nil {
 			t.Fatal(err)

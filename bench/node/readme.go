@@ -55,8 +55,19 @@ func renderPages(root string) (map[string]string, error) {
 func frontSections(results runResults) map[string]string {
 	return map[string]string{
 		"chart": fmt.Sprintf(`<img src=%q width="100%%" alt=%q>`, chartPath, chartSummary(results)),
+		"tuned": frontTuned(results),
 		"costs": frontCosts(results),
 	}
+}
+
+// frontTuned says why tuning NodeLocal is not enough, although the chart shows it level with
+// dnsguard in most incidents.
+func frontTuned(results runResults) string {
+	const text = "A tuned NodeLocal still takes DNS down when it hangs, and needs more CPU. " +
+		"In [the comparison](bench/results/node.md#a-mesh-node) with 100 simulated sidecars, " +
+		"cache and clients take %.0f%% of a core with dnsguard, and %.0f%% with a tuned NodeLocal."
+	mesh := results["mesh"]
+	return fmt.Sprintf(text, mesh.median(totalLoad, dnsguard), mesh.median(totalLoad, tunedNodeLocal))
 }
 
 // frontCosts renders the table of dnsguard's main gains and costs. No time in it comes from nodes
