@@ -54,17 +54,18 @@ func users() map[string]user {
 	const (
 		nobody = 65534
 		normal = `(?s)2. Search lists.*3. Truncated answers.*`
+		end    = `.*"sudo make demo SCENARIO=hang"[^\n]*\n$`
 	)
 	return map[string]user{
-		"root": {want: `(?s)also runs the cache.\n\n.*` + normal + `4. A CoreDNS pod hangs.*Summary`},
+		"root": {want: `(?s)also runs the cache.\n\n.*` + normal + `4. A CoreDNS pod hangs.*Summary` + end},
 		"ordinary user": {
 			attr: syscall.SysProcAttr{Credential: &syscall.Credential{Uid: nobody, Gid: nobody}},
-			want: normal + `to dnsguard.*Summary.*The eBPF datapath is left out`,
+			want: normal + `to dnsguard.*Summary.*The eBPF datapath is left out` + end,
 		},
 		// A process whose ID is not mapped has no capabilities, and cannot create a user namespace.
 		"container": {
 			attr: syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWUSER},
-			want: normal + `4. All CoreDNS pods are down.*Summary.*Without network namespaces`,
+			want: normal + `4. All CoreDNS pods are down.*Summary.*Without network namespaces` + end,
 		},
 	}
 }

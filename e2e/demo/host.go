@@ -21,14 +21,15 @@ const (
 	withEBPF                 // also the eBPF datapath
 )
 
-// omitted says what a level leaves out, and how to see that.
-func (l level) omitted() string {
+// nextSteps says what the incidents leave out at a level, and how to see that.
+func (l level) nextSteps() string {
+	const hang = `"sudo make demo SCENARIO=hang" shows what happens when dnsguard itself fails.`
 	return [...]string{
 		onLoopback: "Without network namespaces, the conntrack guard and the eBPF datapath are left out: " +
-			`run "sudo make demo" on a host or in a privileged container.`,
+			`run "sudo make demo" on a host or in a privileged container.` + "\nThere, " + hang,
 		withoutEBPF: `The eBPF datapath is left out: run "sudo make demo" ` +
-			"on a kernel that meets docs/reference/requirements.md.",
-		withEBPF: "",
+			"on a kernel that meets docs/reference/requirements.md.\nThere, " + hang,
+		withEBPF: hang,
 	}[l]
 }
 

@@ -143,9 +143,7 @@ The second node runs only dnsguard's conntrack guard. The third also runs the ca
 		return err
 	}
 	in.printSummary(p, all)
-	if l != withEBPF {
-		p.line(yellow, "\n"+l.omitted())
-	}
+	p.line(yellow, "\n"+l.nextSteps())
 	return in.verify()
 }
 
