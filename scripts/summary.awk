@@ -1,5 +1,5 @@
 # Reads the events of "go test -json". Lists the failed, unfinished and inconclusive tests, and
-# counts those that were skipped for a missing prerequisite.
+# counts the skipped ones by their reason.
 
 # field returns a string field of the current event.
 function field(key) {
@@ -37,13 +37,14 @@ action == "run" { state[id] = "unfinished" }
 action == "fail" { state[id] = "failed" }
 action == "pass" || action == "skip" { delete state[id] }
 
-# The messages of testenv.Inconclusive and hostenv.Missing.
+# The messages of testenv.Long, testenv.Inconclusive and hostenv.Missing.
+output ~ /^ *[^ ]+: not in short mode: / { skipped["they run in the later stages of \"sudo make check\""]++ }
 output ~ /^ *[^ ]+: inconclusive: / { inconclusive[id] = "inconclusive" }
 output ~ /^ *[^ ]+: inconclusive, with failures: / { inconclusive[id] = "inconclusive, with failures" }
 output ~ /^ *[^ ]+: missing: / {
 	sub(/^ *[^ ]+ /, "", output)
 	sub(/\\n$/, "", output)
-	missing[output]++
+	skipped[output]++
 }
 
 END {
@@ -53,6 +54,6 @@ END {
 	for (id in inconclusive)
 		if (id in state)
 			print inconclusive[id] ": " id
-	for (reason in missing)
-		print "skipped " missing[reason] ": " reason
+	for (reason in skipped)
+		print "skipped " skipped[reason] ": " reason
 }
