@@ -2,7 +2,7 @@ apiVersion: v1
 kind: ConfigMap
 metadata:
   name: {{ include "dnsguard.fullname" . }}
-  namespace: {{ .Release.Namespace }}
+  namespace: {{ include "dnsguard.namespace" . }}
   labels: {{ include "dnsguard.labels" . }}
 data:
   config.yaml: |

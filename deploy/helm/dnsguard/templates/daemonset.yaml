@@ -18,7 +18,7 @@ apiVersion: apps/v1
 kind: DaemonSet
 metadata:
   name: {{ include "dnsguard.fullname" . }}
-  namespace: {{ .Release.Namespace }}
+  namespace: {{ include "dnsguard.namespace" . }}
   labels: {{ include "dnsguard.labels" . }}
 spec:
   selector:

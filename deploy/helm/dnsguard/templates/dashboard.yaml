@@ -4,7 +4,7 @@ apiVersion: v1
 kind: ConfigMap
 metadata:
   name: {{ include "dnsguard.fullname" . }}-dashboard
-  namespace: {{ $dashboard.namespace | default .Release.Namespace }}
+  namespace: {{ $dashboard.namespace | default (include "dnsguard.namespace" .) }}
   labels:
     {{- merge (deepCopy ($dashboard.labels | default dict)) (include "dnsguard.labels" . | fromJson) | toYaml | nindent 4 }}
 data:

@@ -7,7 +7,7 @@ apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:
   name: {{ include "dnsguard.fullname" . }}
-  namespace: {{ .Release.Namespace }}
+  namespace: {{ include "dnsguard.namespace" . }}
   labels:
     {{- merge (deepCopy ($monitor.labels | default dict)) (include "dnsguard.labels" . | fromJson) | toYaml | nindent 4 }}
 spec:

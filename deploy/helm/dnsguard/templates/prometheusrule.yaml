@@ -8,7 +8,7 @@ apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:
   name: {{ include "dnsguard.fullname" . }}
-  namespace: {{ .Release.Namespace }}
+  namespace: {{ include "dnsguard.namespace" . }}
   labels:
     {{- merge (deepCopy ($rule.labels | default dict)) (include "dnsguard.labels" . | fromJson) | toYaml | nindent 4 }}
 spec:

@@ -4,7 +4,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
   name: {{ $fullname }}
-  namespace: {{ .Release.Namespace }}
+  namespace: {{ include "dnsguard.namespace" . }}
   labels: {{ include "dnsguard.labels" $ }}
 rules:
   - apiGroups: [""]
@@ -19,11 +19,11 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
   name: {{ $fullname }}
-  namespace: {{ .Release.Namespace }}
+  namespace: {{ include "dnsguard.namespace" . }}
   labels: {{ include "dnsguard.labels" $ }}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $fullname }}}
 subjects:
-  - {kind: ServiceAccount, name: {{ $fullname }}, namespace: {{ $.Release.Namespace }}}
+  - {kind: ServiceAccount, name: {{ $fullname }}, namespace: {{ include "dnsguard.namespace" . }}}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
@@ -42,4 +42,4 @@ metadata:
   labels: {{ include "dnsguard.labels" $ }}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: {{ $fullname }}}
 subjects:
-  - {kind: ServiceAccount, name: {{ $fullname }}, namespace: {{ .Release.Namespace }}}
+  - {kind: ServiceAccount, name: {{ $fullname }}, namespace: {{ include "dnsguard.namespace" . }}}
