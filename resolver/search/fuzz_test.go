@@ -14,7 +14,7 @@ func FuzzSearch(f *testing.F) {
 	f.Add("db.prod.default.svc.cluster.local", "corp.example a.b", "default", 5)
 	f.Add("www.example.com.prod.svc.cluster.local", "", "prod", 5)
 	f.Add("a.b.svc.cluster.local", "svc.cluster.local cluster.local", "a", 15)
-	f.Add(strings.Repeat("a.", 120)+"default.svc.cluster.local", strings.Repeat("b.", 60), "default", 5)
+	f.Add(strings.Repeat("a.", 114)+"default.svc.cluster.local", strings.Repeat("b.", 60), "default", 5)
 	f.Add(".", ".", "", -1)
 	f.Add("A.DEFAULT.svc.Cluster.LOCAL", "Example.COM. example.com", "default", 0)
 	f.Fuzz(func(t *testing.T, qname, searches, namespace string, ndots int) {
