@@ -94,7 +94,10 @@ func (h *History) lastResolved(l Lookup) (resolved Lookup, ok bool) {
 		if e.Name.FQDN != l.Name.FQDN || e.Client != l.Client || e.end() >= l.At {
 			continue
 		}
-		if h.connectedToKubeDNS(e) || h.neverAllowed(e) {
+		// Over the resolver's limit, CoreDNS answers the reinjected query, and nothing is cached.
+		overLimit := e.Name.External && !e.Name.Alias && h.overlaps(e.At-failureTTL, e.end(), OverLimit)
+		maybeReinjected := overLimit && !e.usesListener()
+		if h.connectedToKubeDNS(e) || h.neverAllowed(e) || maybeReinjected {
 			continue
 		}
 		until, wasTrue := h.validUntil(e, e.Guarded)
@@ -146,7 +149,7 @@ func (h *History) refreshFailed(l Lookup) bool {
 	return h.before(l, func(e Lookup) bool {
 		waited := h.wasTrue(e, e.Guarded) && e.Guarded.Took >= staleTimer
 		timedOut := e.end()+forwardTimeout < l.At && h.covers(e.At, l.end(), ResolverDown)
-		otherFault := h.mayBypass(l, e.At, l.end()) || h.overlaps(e.At, l.end(), Outage, Lossy, TCPBlocked)
+		otherFault := h.mayBypass(l, e.At, l.end()) || h.overlaps(e.At, l.end(), Outage, Lossy, OverLimit, TCPBlocked)
 		return e.Name.External && waited && timedOut && !otherFault
 	})
 }

@@ -5,6 +5,12 @@ import "testing"
 func inNewPod(l *Lookup) { l.Pod = "web-2" }
 func alias(l *Lookup)    { l.Name.Alias = true }
 
+func direct(l *Lookup) {
+	created(l)
+	outside(l)
+	l.Name.Direct = true
+}
+
 type outageCase struct {
 	name    string
 	windows windows // in addition to those of the test
@@ -144,16 +150,12 @@ func TestWaitsOnce(t *testing.T) {
 		{"after it", nil, lookups{waits(15), waits(25)}, WaitsOnce},
 		{"hidden failure", nil, lookups{waits(15), lookup(25, old.after(1.2), timeout, outside, alias, searches)}, excused},
 		{"prompt", nil, lookups{waits(15), lookup(25, old.after(0.1), timeout, outside)}, ""},
+		{"a retransmission may have refreshed it", windows{window(OverLimit, 14, 30)}, lookups{waits(15), waits(25)}, ""},
 		{"in the next failure", windows{window(ResolverDown, 60, 90)}, lookups{waits(15), waits(65)}, ""},
 	})
 }
 
 func TestDirectForwarding(t *testing.T) {
-	direct := func(l *Lookup) {
-		created(l)
-		outside(l)
-		l.Name.Direct = true
-	}
 	lost := lookups{lookup(20, timeout, timeout, direct)}
 	outage, oneDown := window(Outage, 10, 40), window(ResolverDown, 10, 40)
 	checkOutage(t, nil, []outageCase{
@@ -165,5 +167,15 @@ func TestDirectForwarding(t *testing.T) {
 		{"slow failover", windows{oneDown}, lookups{lookup(20, nxdomain.after(1), timeout, direct)}, FailsOver},
 		{"quick failover", windows{oneDown}, lookups{lookup(20, nxdomain.after(0.3), timeout, direct)}, ""},
 		{"bypassed", windows{oneDown, window(SwitchedOff, 5, 30)}, lost, ""},
+	})
+}
+
+func TestOverLimit(t *testing.T) {
+	resolved := func(at float64) Lookup { return lookup(at, nxdomain, nxdomain, direct) }
+	lost := lookup(25, timeout, timeout, direct)
+	checkOutage(t, windows{window(OverLimit, 10, 30), window(Outage, 20, 40)}, []outageCase{
+		{"resolved only by reinjection", nil, lookups{resolved(15), lost}, ""},
+		{"also resolved before", nil, lookups{resolved(5), resolved(15), lost}, SurvivesOutage},
+		{"the host's queries are not reinjected", nil, lookups{lookup(15, nxdomain, nxdomain, direct, onHost), lookup(25, timeout, timeout, direct, onHost)}, SurvivesOutage},
 	})
 }
