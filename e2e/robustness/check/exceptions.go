@@ -290,6 +290,13 @@ var exceptions = []exception{
 	},
 	{
 		kind:   limit,
+		event:  "the node is over its resolver's limit, and glibc asks for A and AAAA in turn",
+		scope:  reinjectedTwice,
+		effect: effect{text: "are up to " + inSeconds(2*earlyReinjection) + " late", rules: []Rule{NeverWorse}},
+		period: during(0, OverLimit),
+	},
+	{
+		kind:   limit,
 		event:  "a host socket is bound to an interface that has no default gateway",
 		scope:  untested("that socket's"),
 		effect: fail,

@@ -11,6 +11,11 @@ func direct(l *Lookup) {
 	l.Name.Direct = true
 }
 
+func glibc(l *Lookup) {
+	searches(l)
+	l.Client.RetriesOverTCP = true
+}
+
 type outageCase struct {
 	name    string
 	windows windows // in addition to those of the test
@@ -176,6 +181,9 @@ func TestOverLimit(t *testing.T) {
 	checkOutage(t, windows{window(OverLimit, 10, 30), window(Outage, 20, 40)}, []outageCase{
 		{"resolved only by reinjection", nil, lookups{resolved(15), lost}, ""},
 		{"also resolved before", nil, lookups{resolved(5), resolved(15), lost}, SurvivesOutage},
+		{"A and AAAA in turn", nil, lookups{lookup(15, nxdomain.after(0.65), nxdomain, direct, glibc)}, excused},
+		{"later than two reinjections", nil, lookups{lookup(15, nxdomain.after(0.9), nxdomain, direct, glibc)}, NeverWorse},
+		{"musl asks for both at once", nil, lookups{lookup(15, nxdomain.after(0.65), nxdomain, direct, searches)}, NeverWorse},
 		{"the host's queries are not reinjected", nil, lookups{lookup(15, nxdomain, nxdomain, direct, onHost), lookup(25, timeout, timeout, direct, onHost)}, SurvivesOutage},
 	})
 }

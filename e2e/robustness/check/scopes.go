@@ -157,6 +157,15 @@ var (
 		},
 	}
 
+	// After one of its two queries has timed out, a glibc process behaves as with single-request.
+	reinjectedTwice = scope{
+		text: "external names",
+		includes: func(h *History, l Lookup) bool {
+			glibc := l.Client.Search && l.Client.RetriesOverTCP
+			return glibc && l.Name.External && !l.Name.Alias && h.lateBy(l, 2*earlyReinjection)
+		},
+	}
+
 	searching = scope{
 		text:     "pods' UDP",
 		includes: func(h *History, l Lookup) bool { return h.lateBy(l, l.steps()*earlyReinjection) },
