@@ -116,6 +116,7 @@ func verdict(h *History) (v Rule) {
 
 func TestCheck(t *testing.T) {
 	hung, outage, cutOff := window(Hung, 10, 40), window(Outage, 10, 40), window(CutOff, 10, 40)
+	starved := window(Starved, 110, 140)
 	resolved, failed := lookup(5, old, old), lookup(39, servfail, servfail, outside)
 	dnsHung, inFlight := window(CoreDNSHung, 10, 40), lookup(9.99, timeout, timeout, outside)
 	for _, tt := range []struct {
@@ -156,6 +157,8 @@ func TestCheck(t *testing.T) {
 		{"the host needs the device", windows{window(DeviceDeleted, 5, 5)}, lookups{lookup(5.5, timeout, old, onHost)}, excused},
 		{"a pod's UDP does not", windows{window(DeviceDeleted, 5, 5)}, lookups{lookup(5.5, timeout, old)}, NeverWorse},
 		{"nobody restores the rules", windows{hung, window(RulesFlushed, 12, 12)}, lookups{lookup(30, timeout, old, viaLinkLocal)}, excused},
+		{"no CPU to restore the rules", windows{starved, window(RulesFlushed, 112, 112)}, lookups{lookup(120, timeout, current, viaLinkLocal)}, excused},
+		{"too slow even without CPU", windows{starved, window(RulesFlushed, 112, 112)}, lookups{lookup(126, timeout, current, viaLinkLocal)}, NeverWorse},
 		{"the rules had been restored", windows{hung, window(RulesFlushed, 1, 1)}, lookups{lookup(30, timeout, old, viaLinkLocal)}, NeverWorse},
 		{"control waits for a recovery", windows{outage}, lookups{lookup(38, servfail, old.after(2), onHost)}, excused},
 		{"a pod's UDP is reinjected", windows{outage}, lookups{lookup(38, servfail, old.after(2))}, NeverWorse},
@@ -210,6 +213,8 @@ func TestCheck(t *testing.T) {
 		{"just changed", nil, lookups{lookup(102, old, current)}, ""},
 		{"outdated", nil, lookups{lookup(103, old, current)}, Fresh},
 		{"within an external TTL", nil, lookups{lookup(106, old, current, outside)}, ""},
+		{"no CPU to refresh it", windows{starved}, lookups{lookup(111, old.after(1.5), current)}, excused},
+		{"stale instead of a pause", windows{starved}, lookups{lookup(113, old, current)}, Fresh},
 		{"stale in an outage", windows{window(Outage, 90, 200)}, lookups{lookup(150, old, timeout)}, excused},
 		{"stale after an outage", windows{window(Outage, 90, 140)}, lookups{lookup(150, old, current)}, Fresh},
 		{"unreported change", windows{window(WatchStalled, 90, 200)}, lookups{lookup(129, old, current)}, excused},

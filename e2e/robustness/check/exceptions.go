@@ -82,7 +82,7 @@ var exceptions = []exception{
 		kind:   limit,
 		event:  "dnsguard runs short of CPU, or resumes after a pause while that lasts",
 		scope:  all,
-		effect: fail,
+		effect: failOrOutdated,
 		period: first(detection, Starved),
 	},
 	{
@@ -119,6 +119,13 @@ var exceptions = []exception{
 		scope:  linkLocal,
 		effect: fail,
 		period: flushedMeanwhile,
+	},
+	{
+		kind:   limit,
+		event:  "a host firewall blocks the listener or flushes the rules while dnsguard is short of CPU",
+		scope:  netfilter,
+		effect: fail,
+		period: starvedRepair,
 	},
 	{
 		kind:   limit,

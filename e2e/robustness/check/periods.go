@@ -60,6 +60,13 @@ var (
 		},
 	}
 
+	starvedRepair = period{
+		text: "the first " + inSeconds(2*repair),
+		covers: func(h *History, l Lookup) bool {
+			return during(0, Starved).covers(h, l) && first(2*repair, Firewalled, RulesFlushed).covers(h, l)
+		},
+	}
+
 	atDeparture = period{
 		text: "those in flight then; without enough CPU, dnsguard may do that late",
 		covers: func(h *History, l Lookup) bool {
