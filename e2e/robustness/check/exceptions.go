@@ -550,6 +550,13 @@ var exceptions = []exception{
 	},
 	{
 		kind:   noise,
+		event:  "kube-dns fails while a lookup waits for a slow resolver, and the control already has its answer",
+		scope:  bypassedExternal,
+		effect: fail,
+		period: awaitingResolver,
+	},
+	{
+		kind:   noise,
 		event:  "a bypassed client keeps its socket to the one unsynced endpoint",
 		scope:  pinnedInCluster,
 		effect: fail,

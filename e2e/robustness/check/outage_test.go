@@ -187,3 +187,15 @@ func TestOverLimit(t *testing.T) {
 		{"the host's queries are not reinjected", nil, lookups{lookup(15, nxdomain, nxdomain, direct, onHost), lookup(25, timeout, timeout, direct, onHost)}, SurvivesOutage},
 	})
 }
+
+func TestSlowResolverBeforeOutage(t *testing.T) {
+	lost := func(at float64) lookups { return lookups{lookup(at, timeout, old, outside, optedOut)} }
+	slow := windows{window(ResolverSlow, 5, 30)}
+	checkOutage(t, windows{window(Outage, 20, 40)}, []outageCase{
+		{"still waiting", slow, lost(19), excused},
+		{"the response was overdue", slow, lost(18), NeverWorse},
+		{"the control was waiting too", slow, lookups{lookup(19, timeout, old.after(1.6), outside, optedOut)}, NeverWorse},
+		{"fast resolver", nil, lost(19), NeverWorse},
+		{"intercepted", slow, lookups{lookup(19, timeout, old, outside)}, NeverWorse},
+	})
+}

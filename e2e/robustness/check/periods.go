@@ -50,6 +50,15 @@ var (
 		},
 	}
 
+	awaitingResolver = period{
+		text: fmt.Sprintf("those that began in the %s before; %s for libc, which sends several queries in turn",
+			inSeconds(SlowestResolver), inSeconds(searchSteps*SlowestResolver)),
+		covers: func(h *History, l Lookup) bool {
+			waitsUntil := min(l.end(), l.At+l.steps()*SlowestResolver+Precision)
+			return h.overlaps(l.At, l.At, ResolverSlow) && h.began(l.At+l.Control.Took, waitsUntil, Outage)
+		},
+	}
+
 	flushedMeanwhile = period{
 		text: "until " + inSeconds(repair) + " after its return",
 		covers: func(h *History, l Lookup) bool {

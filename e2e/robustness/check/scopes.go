@@ -67,6 +67,11 @@ var (
 		includes: func(h *History, l Lookup) bool { return !l.Client.TCP && h.mayBypass(l, l.At, l.At) },
 	}
 
+	bypassedExternal = scope{
+		text:     "a bypassed client's external names",
+		includes: func(h *History, l Lookup) bool { return l.Name.External && h.mayBypass(l, l.At, l.At) },
+	}
+
 	oncePerGrace = scope{
 		text: "those in flight on a bypassed UDP socket that stays open, once in " + inSeconds(gracePeriod),
 		includes: func(h *History, l Lookup) bool {
