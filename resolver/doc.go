@@ -58,8 +58,8 @@
 // 4 are given at once, and the kernel repeats an expired answer for a second (kernel.go).
 //
 // Two kinds of response are second best without being failures: handleResponse prefers any cached
-// answer to that of kube-dns for a stub zone, and handleResult prefers reinjection to a truncated
-// UDP response whose rest could not be fetched.
+// answer to that of kube-dns for a stub zone, and handleUnfetched may prefer a cached answer or
+// reinjection to a truncated UDP response whose rest could not be fetched.
 //
 // # Invariants
 //

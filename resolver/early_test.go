@@ -148,3 +148,60 @@ func TestSlowSecondFetch(t *testing.T) {
 		})
 	}
 }
+
+// A query that is reinjected after a failed second fetch is lost if kube-dns has failed meanwhile.
+func TestIncompleteRefresh(t *testing.T) {
+	const name = "large.example."
+	addresses := func(count int, truncated bool) func(context.Context, *dns.Msg) error {
+		return func(_ context.Context, m *dns.Msg) error {
+			m.Truncated = truncated
+			for i := range count {
+				m.Answer = append(m.Answer, rr(t, "%s 30 IN A 192.0.2.%d", name, i))
+			}
+			return nil
+		}
+	}
+	const stale, current, reinjected = "stale NOERROR", "NOERROR", "reinject upstream_unusable"
+	for _, tt := range []struct {
+		name             string
+		cached, received int // addresses
+		buffer           uint16
+		refetch          time.Duration
+		subnet, removed  bool
+		want             string
+	}{
+		{name: "large buffer", cached: 100, received: 70, buffer: 4096, want: stale},
+		{name: "small buffer", cached: 100, received: 70, buffer: 1400, want: current},
+		{name: "slow second fetch", cached: 100, received: 70, buffer: 512, refetch: time.Second, want: current},
+		{name: "no records", cached: 100, buffer: 512, want: stale},
+		{name: "the answer has grown", cached: 70, received: 70, buffer: 4096, want: reinjected},
+		{name: "client subnet", cached: 100, received: 70, buffer: 4096, subnet: true, want: reinjected},
+		{name: "truncated NXDOMAIN", cached: 100, buffer: 4096, removed: true, want: reinjected},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				f := &fakeForwarder{answer: addresses(tt.cached, false)}
+				c := newClient(t, newTestResolver(t, f), "10.0.0.1", UDP)
+				c.Reinject = ReinjectUnavailable
+				c.lookup(name)
+				time.Sleep(time.Minute)
+
+				f.answer = addresses(tt.received, true)
+				if tt.removed {
+					f.answer = zone{name: "truncated NXDOMAIN"}.answer(t)
+				}
+				f.refetch = tt.refetch
+				q := newQuery(name, dns.TypeA)
+				q.IsEdns0().SetUDPSize(tt.buffer)
+				if tt.subnet {
+					q.IsEdns0().Option = []dns.EDNS0{&dns.EDNS0_SUBNET{Code: dns.EDNS0SUBNET, Family: 1, SourceNetmask: 24, Address: []byte{192, 0, 2, 0}}}
+				}
+				c.query(q)
+				if got := c.result(); got != tt.want {
+					t.Errorf("got %q, want %q", got, tt.want)
+				}
+				time.Sleep(tt.refetch)
+			})
+		})
+	}
+}

@@ -3,6 +3,7 @@ package resolver
 import (
 	"time"
 
+	"github.com/dnsguard/dnsguard/internal/dnswire"
 	"github.com/dnsguard/dnsguard/resolver/cache"
 )
 
@@ -50,7 +51,7 @@ func (r *Resolver) run(q *query, next state, o outcome, now time.Duration) (stat
 		case stateJoin:
 			next, o = r.join(s, q, now)
 		case stateResult:
-			next, o = r.handleResult(s, q, o)
+			next, o = r.handleResult(s, q, o, now)
 		case stateLeaveCut:
 			next, o = r.leaveCut(s, q, o, now)
 		case stateFailed:
@@ -136,13 +137,32 @@ func (r *Resolver) resumeWithAccess(q *query, allowed bool) {
 }
 
 // handleResult implements stateResult.
-func (r *Resolver) handleResult(s *Settings, q *query, o outcome) (state, outcome) {
+func (r *Resolver) handleResult(s *Settings, q *query, o outcome, now time.Duration) (state, outcome) {
 	switch {
 	case q.atCut():
 		return stateLeaveCut, o
 	case o.failed():
 		return stateFailed, o
-	case o.truncation == unfetched && q.canReinjectUnchanged(s):
+	case o.truncation == unfetched:
+		return r.handleUnfetched(s, q, o, now)
+	}
+	return stateExpand, o
+}
+
+// handleUnfetched is handleResult for a truncated response whose rest is missing.
+func (r *Resolver) handleUnfetched(s *Settings, q *query, o outcome, now time.Duration) (state, outcome) {
+	// Do not reinject a query that the cache can answer: kube-dns may have failed too. But where
+	// TCP never works, a small cached answer would keep hiding that the answer has grown.
+	cached, ok := r.anyCached(q.target.key, now)
+	size := cached.entry.Len()
+	usable := ok && size > dnswire.UDPSize && cached.entry.Rcode() == o.entry.Rcode() && q.target.Subnet == nil
+
+	switch {
+	case usable && size > int(q.header.UDPSize) && o.entry.Answers() > 0:
+		return stateExpand, o // the cached answer would be truncated too, and o's records are current
+	case usable:
+		return stateExpand, cached
+	case q.canReinjectUnchanged(s):
 		o.reason = ReasonUnusable // the client's own query may get the whole answer
 		return stateDone, o
 	}

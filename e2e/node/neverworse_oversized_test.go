@@ -186,7 +186,7 @@ func TestEmptyTruncatedResponseKeepsStaleAnswer(t *testing.T) {
 		}
 		return extendedError(m) == int(dns.ExtendedErrorCodeStaleAnswer)
 	})
-	// Over UDP a client gets the server's truncated response, as whenever TCP fails, and retries.
+	// Over UDP a client gets the server's truncated response, and retries.
 	if got := n.getaddrinfo(testbed.Glibc, n.pod.Namespace, listen4, name); got != uncachedAddr {
 		t.Errorf("glibc got %s, want %s", got, uncachedAddr)
 	}
