@@ -4,12 +4,14 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"strconv"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/miekg/dns"
 
+	"github.com/dnsguard/dnsguard/resolver/cache"
 	"github.com/dnsguard/dnsguard/resolver/upstream"
 )
 
@@ -161,31 +163,44 @@ func TestIncompleteRefresh(t *testing.T) {
 			return nil
 		}
 	}
-	const stale, current, reinjected = "stale NOERROR", "NOERROR", "reinject upstream_unusable"
+	limits := cache.TTLPolicy{Positive: time.Minute, Stale: time.Hour, OutageStale: 24 * time.Hour}
+	const reinjected = "reinject upstream_unusable"
 	for _, tt := range []struct {
 		name             string
 		cached, received int // addresses
 		buffer           uint16
-		refetch          time.Duration
-		subnet, removed  bool
+		age, refetch     time.Duration
+		socket, subnet   bool
+		removed          bool
+		unsynced         bool
 		want             string
 	}{
-		{name: "large buffer", cached: 100, received: 70, buffer: 4096, want: stale},
-		{name: "small buffer", cached: 100, received: 70, buffer: 1400, want: current},
-		{name: "slow second fetch", cached: 100, received: 70, buffer: 512, refetch: time.Second, want: current},
-		{name: "no records", cached: 100, buffer: 512, want: stale},
-		{name: "the answer has grown", cached: 70, received: 70, buffer: 4096, want: reinjected},
+		{name: "large buffer", cached: 100, received: 70, buffer: 4096, want: "100 stale"},
+		{name: "socket", cached: 100, received: 70, buffer: 4096, socket: true, want: "100 stale"},
+		{name: "small buffer", cached: 100, received: 70, buffer: 1400, want: "70 TC"},
+		{name: "slow second fetch", cached: 100, received: 20, buffer: 512, refetch: time.Second, want: "20 TC"},
+		{name: "no records", cached: 100, buffer: 512, want: "29 TC stale"},
+		{name: "large only with EDNS", cached: 75, received: 70, buffer: 4096, want: "75 stale"},
+		{name: "large only with EDNS, small buffer", cached: 75, received: 70, buffer: 1232, want: "70 TC"},
+		{name: "the answer has grown", cached: 74, received: 70, buffer: 4096, want: reinjected},
+		{name: "the answer has grown, socket", cached: 74, received: 70, buffer: 4096, socket: true, want: "70 TC"},
 		{name: "client subnet", cached: 100, received: 70, buffer: 4096, subnet: true, want: reinjected},
 		{name: "truncated NXDOMAIN", cached: 100, buffer: 4096, removed: true, want: reinjected},
+		{name: "unsynced", cached: 100, received: 70, buffer: 4096, unsynced: true, want: "100 stale"},
+		{name: "unsynced, hours old", cached: 100, received: 70, buffer: 4096, unsynced: true, age: 2 * time.Hour, want: reinjected},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				f := &fakeForwarder{answer: addresses(tt.cached, false)}
-				c := newClient(t, newTestResolver(t, f), "10.0.0.1", UDP)
-				c.Reinject = ReinjectUnavailable
+				r := newTestResolver(t, f, func(s *Settings) { s.CachePolicy = cache.Fixed(limits) })
+				c := newClient(t, r, "10.0.0.1", UDP)
+				if !tt.socket {
+					c.Reinject = ReinjectUnavailable
+				}
 				c.lookup(name)
-				time.Sleep(time.Minute)
+				time.Sleep(cmp.Or(tt.age, time.Minute))
 
+				r.SetOutage(tt.unsynced)
 				f.answer = addresses(tt.received, true)
 				if tt.removed {
 					f.answer = zone{name: "truncated NXDOMAIN"}.answer(t)
@@ -197,11 +212,28 @@ func TestIncompleteRefresh(t *testing.T) {
 					q.IsEdns0().Option = []dns.EDNS0{&dns.EDNS0_SUBNET{Code: dns.EDNS0SUBNET, Family: 1, SourceNetmask: 24, Address: []byte{192, 0, 2, 0}}}
 				}
 				c.query(q)
-				if got := c.result(); got != tt.want {
+				if got := c.records(); got != tt.want {
 					t.Errorf("got %q, want %q", got, tt.want)
 				}
 				time.Sleep(tt.refetch)
 			})
 		})
+	}
+}
+
+// records is like result, but describes a response by its number of answer records and its TC bit.
+func (c *client) records() string {
+	select {
+	case reason := <-c.reinjected:
+		return "reinject " + reason.String()
+	case m := <-c.answers:
+		s := strconv.Itoa(len(m.Answer))
+		if m.Truncated {
+			s += " TC"
+		}
+		if ede(m) == int(dns.ExtendedErrorCodeStaleAnswer) {
+			s += " stale"
+		}
+		return s
 	}
 }

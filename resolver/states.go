@@ -153,15 +153,15 @@ func (r *Resolver) handleResult(s *Settings, q *query, o outcome, now time.Durat
 func (r *Resolver) handleUnfetched(s *Settings, q *query, o outcome, now time.Duration) (state, outcome) {
 	// Do not reinject a query that the cache can answer: kube-dns may have failed too. But where
 	// TCP never works, a small cached answer would keep hiding that the answer has grown.
-	cached, ok := r.anyCached(q.target.key, now)
-	size := cached.entry.Len()
-	usable := ok && size > dnswire.UDPSize && cached.entry.Rcode() == o.entry.Rcode() && q.target.Subnet == nil
+	k := r.targetFacts(staleTimerFired, s, &q.target, now).known
+	size := k.expired.Len() + new(dnswire.OPT).Len() // upstream queries always have EDNS
+	usable := size > dnswire.UDPSize && k.expired.Rcode() == o.entry.Rcode() && q.target.Subnet == nil
 
 	switch {
 	case usable && size > int(q.header.UDPSize) && o.entry.Answers() > 0:
 		return stateExpand, o // the cached answer would be truncated too, and o's records are current
 	case usable:
-		return stateExpand, cached
+		return stateExpand, k.outcome(serveExpired)
 	case q.canReinjectUnchanged(s):
 		o.reason = ReasonUnusable // the client's own query may get the whole answer
 		return stateDone, o

@@ -262,6 +262,13 @@ var exceptions = []exception{
 	},
 	{
 		kind:   limit,
+		event:  "a cached answer over 1,232 bytes changes, and the node can fetch only part of the new one",
+		scope:  untested("TCP, and UDP with a larger buffer"),
+		effect: effect{text: "get the previous answer", rules: []Rule{Fresh}},
+		period: period{text: "while it lasts, until that answer is too old to be served stale"},
+	},
+	{
+		kind:   limit,
 		event:  "kube-dns is down for a whole lookup, which dnsguard shortens by answering its search steps",
 		scope:  searchClients,
 		effect: failSooner,
