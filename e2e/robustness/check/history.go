@@ -81,6 +81,9 @@ type Name struct {
 
 func (n Name) inCluster() bool { return n.TTL == 0 }
 
+// rateLimited reports whether [OverLimit] affects the name. CoreDNS resolves an alias's target.
+func (n Name) rateLimited() bool { return n.External && !n.Alias }
+
 // SlowestResolver is the longest that the resolver behind CoreDNS takes while it is [ResolverSlow].
 const SlowestResolver = 1600 * time.Millisecond
 

@@ -94,10 +94,7 @@ func (h *History) lastResolved(l Lookup) (resolved Lookup, ok bool) {
 		if e.Name.FQDN != l.Name.FQDN || e.Client != l.Client || e.end() >= l.At {
 			continue
 		}
-		// Over the resolver's limit, CoreDNS answers the reinjected query, and nothing is cached.
-		overLimit := e.Name.External && !e.Name.Alias && h.overlaps(e.At-failureTTL, e.end(), OverLimit)
-		maybeReinjected := overLimit && !e.usesListener()
-		if h.connectedToKubeDNS(e) || h.neverAllowed(e) || maybeReinjected {
+		if h.connectedToKubeDNS(e) || h.neverAllowed(e) || h.maybeReinjected(e) {
 			continue
 		}
 		until, wasTrue := h.validUntil(e, e.Guarded)
@@ -107,6 +104,13 @@ func (h *History) lastResolved(l Lookup) (resolved Lookup, ok bool) {
 		}
 	}
 	return Lookup{}, false
+}
+
+// maybeReinjected reports whether dnsguard may have left l to kube-dns, and so cached nothing.
+func (h *History) maybeReinjected(l Lookup) bool {
+	overLimit := l.Name.rateLimited() && h.overlaps(l.At-failureTTL, l.end(), OverLimit)
+	recoveryUnnoticed := h.ended(l.At-detection, l.At, Outage, ConntrackFull)
+	return (overLimit || recoveryUnnoticed) && !l.usesListener()
 }
 
 // bypassedSinceResolved reports whether a restart or a bypass can explain that dnsguard had no

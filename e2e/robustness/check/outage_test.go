@@ -188,6 +188,20 @@ func TestOverLimit(t *testing.T) {
 	})
 }
 
+func TestResolvedBetweenOutages(t *testing.T) {
+	resolvedAt := func(at float64, options ...func(*Lookup)) lookups {
+		options = append(options, created)
+		return lookups{lookup(at, nxdomain, nxdomain, options...), lookup(55, timeout, timeout, options...)}
+	}
+	outage := windows{window(Outage, 10, 20)}
+	checkOutage(t, windows{window(Outage, 50, 70)}, []outageCase{
+		{"recovery unnoticed", outage, resolvedAt(21.9), ""},
+		{"recovery noticed", outage, resolvedAt(22.1), SurvivesOutage},
+		{"full conntrack table", windows{window(ConntrackFull, 10, 20)}, resolvedAt(21.9), ""},
+		{"the host's queries are not reinjected", outage, resolvedAt(21.9, onHost), SurvivesOutage},
+	})
+}
+
 func TestSlowResolverBeforeOutage(t *testing.T) {
 	lost := func(at float64) lookups { return lookups{lookup(at, timeout, old, outside, optedOut)} }
 	slow := windows{window(ResolverSlow, 5, 30)}

@@ -154,7 +154,7 @@ var (
 		text: "external names over TCP or from the host network; over pods' UDP only those with a stale answer, " +
 			"which comes within " + inSeconds(staleTimer) + " for each search step",
 		includes: func(h *History, l Lookup) bool {
-			if !l.Name.External || l.Name.Alias {
+			if !l.Name.rateLimited() {
 				return false
 			}
 			cached := h.before(l, func(e Lookup) bool { return e.Guarded.Answer != "" })
@@ -167,7 +167,7 @@ var (
 		text: "external names",
 		includes: func(h *History, l Lookup) bool {
 			glibc := l.Client.Search && l.Client.RetriesOverTCP
-			return glibc && l.Name.External && !l.Name.Alias && h.lateBy(l, 2*earlyReinjection)
+			return glibc && l.Name.rateLimited() && h.lateBy(l, 2*earlyReinjection)
 		},
 	}
 
