@@ -310,6 +310,14 @@ var exceptions = []exception{
 		period: during(0, OverLimit),
 	},
 	{
+		kind: limit,
+		event: "the node is over its resolver's limit, " +
+			"and kube-dns or the resolver fails or slows down before a query is reinjected",
+		scope:  uncachedExternal,
+		effect: fail,
+		period: awaitingReinjection,
+	},
+	{
 		kind:   limit,
 		event:  "a host socket is bound to an interface that has no default gateway",
 		scope:  untested("that socket's"),

@@ -53,6 +53,15 @@ func (l Lookup) steps() time.Duration {
 	return 1
 }
 
+// addressQueries returns how many queries for one name the lookup can send one after another. After
+// one of its two queries has timed out, a glibc process behaves as with single-request.
+func (l Lookup) addressQueries() time.Duration {
+	if glibc := l.Client.Search && l.Client.RetriesOverTCP; glibc {
+		return 2
+	}
+	return 1
+}
+
 // Client describes a kind of client.
 type Client struct {
 	Kind      string

@@ -188,6 +188,23 @@ func TestOverLimit(t *testing.T) {
 	})
 }
 
+func TestFaultBeforeReinjection(t *testing.T) {
+	lost := func(at float64, options ...func(*Lookup)) Lookup {
+		return lookup(at, timeout, nxdomain, append(options, direct)...)
+	}
+	overLimit := windows{window(OverLimit, 10, 30)}
+	checkOutage(t, windows{window(Lossy, 20, 40)}, []outageCase{
+		{"still held", overLimit, lookups{lost(19.7)}, excused},
+		{"the reinjection was overdue", overLimit, lookups{lost(19.4)}, NeverWorse},
+		{"A and AAAA in turn", overLimit, lookups{lost(19.4, glibc)}, excused},
+		{"both were overdue", overLimit, lookups{lost(19.1, glibc)}, NeverWorse},
+		{"cached name", overLimit, lookups{lookup(5, nxdomain, nxdomain, direct), lost(19.7)}, NeverWorse},
+		{"cluster name", overLimit, lookups{lookup(19.7, timeout, nxdomain, created)}, NeverWorse},
+		{"never held", overLimit, lookups{lost(19.7, optedOut)}, NeverWorse},
+		{"within the limit", nil, lookups{lost(19.7)}, NeverWorse},
+	})
+}
+
 func TestResolvedBetweenOutages(t *testing.T) {
 	resolvedAt := func(at float64, options ...func(*Lookup)) lookups {
 		options = append(options, created)

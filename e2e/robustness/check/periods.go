@@ -59,6 +59,16 @@ var (
 		},
 	}
 
+	awaitingReinjection = period{
+		text: fmt.Sprintf("those that began in the %s before; %s for glibc",
+			inSeconds(earlyReinjection), inSeconds(2*earlyReinjection)),
+		covers: func(h *History, l Lookup) bool {
+			waitsUntil := min(l.end(), l.At+l.addressQueries()*earlyReinjection+Precision)
+			nextFault := h.began(l.At, waitsUntil, Outage, Lossy, ResolverDown, ResolverSlow)
+			return nextFault && h.overlaps(l.At, l.At, OverLimit)
+		},
+	}
+
 	flushedMeanwhile = period{
 		text: "until " + inSeconds(repair) + " after its return",
 		covers: func(h *History, l Lookup) bool {

@@ -124,11 +124,7 @@ var (
 			// failure or delay therefore counts as SERVFAIL.
 			hiddenByLibc := l.Client.Search && (l.Guarded.Answer == "" || h.wasTrue(l, l.Guarded))
 			servfail := l.Guarded.Failure == "SERVFAIL" || maskedExternal.includes(h, l) || hiddenByLibc
-			if !l.Name.External || !servfail {
-				return false
-			}
-			resolved, ok := h.lastResolved(l)
-			return !ok || h.mayBypass(l, resolved.At, l.end())
+			return l.Name.External && servfail && h.mayLackStale(l)
 		},
 	}
 
@@ -162,12 +158,17 @@ var (
 		},
 	}
 
-	// After one of its two queries has timed out, a glibc process behaves as with single-request.
 	reinjectedTwice = scope{
 		text: "external names",
 		includes: func(h *History, l Lookup) bool {
-			glibc := l.Client.Search && l.Client.RetriesOverTCP
-			return glibc && l.Name.rateLimited() && h.lateBy(l, 2*earlyReinjection)
+			return l.addressQueries() == 2 && l.Name.rateLimited() && h.lateBy(l, 2*earlyReinjection)
+		},
+	}
+
+	uncachedExternal = scope{
+		text: "external names for which dnsguard may have no stale answer",
+		includes: func(h *History, l Lookup) bool {
+			return l.Name.rateLimited() && !l.Client.OptedOut && h.mayLackStale(l)
 		},
 	}
 
@@ -259,6 +260,12 @@ func untested(text string) scope {
 // lateBy reports whether l succeeded and was noticeably late, but by no more than d.
 func (h *History) lateBy(l Lookup, d time.Duration) bool {
 	return h.succeeded(l, l.Guarded) && h.worse(l, l.Guarded, l.Control) && l.Guarded.Took <= l.Control.Took+d+Precision
+}
+
+// mayLackStale reports whether dnsguard may have no stale answer for l.
+func (h *History) mayLackStale(l Lookup) bool {
+	resolved, ok := h.lastResolved(l)
+	return !ok || h.mayBypass(l, resolved.At, l.end())
 }
 
 // before reports whether an earlier lookup of the same name matches.
