@@ -262,10 +262,10 @@ var exceptions = []exception{
 	},
 	{
 		kind:   limit,
-		event:  "a cached answer over 1,232 bytes changes, and the node can fetch only part of the new one",
-		scope:  untested("TCP, and UDP with a larger buffer"),
-		effect: effect{text: "get the previous answer", rules: []Rule{Fresh}},
-		period: period{text: "while it lasts, until that answer is too old to be served stale"},
+		event:  "a cached answer changes, and the node can fetch only part of the new one",
+		scope:  untested("TCP; UDP if the previous answer is over 1,232 bytes, or the fetch is slow"),
+		effect: effect{text: "get the previous answer, or a truncated one", rules: []Rule{NeverWorse, Fresh}},
+		period: period{text: "while it lasts, until the previous answer is too old to be served stale"},
 	},
 	{
 		kind:   limit,
