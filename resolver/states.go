@@ -151,8 +151,8 @@ func (r *Resolver) handleResult(s *Settings, q *query, o outcome, now time.Durat
 
 // handleUnfetched is handleResult for a truncated response whose rest is missing.
 func (r *Resolver) handleUnfetched(s *Settings, q *query, o outcome, now time.Duration) (state, outcome) {
-	// Do not reinject a query that the cache can answer: kube-dns may have failed too. But where
-	// TCP never works, a small cached answer would keep hiding that the answer has grown.
+	// Prefer the answer that the stale timer would give to reinjection: kube-dns may have failed too.
+	// But where TCP never works, a small cached answer would keep hiding that the answer has grown.
 	k := r.targetFacts(staleTimerFired, s, &q.target, now).known
 	size := k.expired.Len() + new(dnswire.OPT).Len() // upstream queries always have EDNS
 	usable := size > dnswire.UDPSize && k.expired.Rcode() == o.entry.Rcode() && q.target.Subnet == nil

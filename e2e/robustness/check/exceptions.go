@@ -263,7 +263,7 @@ var exceptions = []exception{
 	{
 		kind:   limit,
 		event:  "a cached answer changes, and the node can fetch only part of the new one",
-		scope:  untested("TCP; UDP if the previous answer is over 1,232 bytes, or the fetch is slow"),
+		scope:  untested("TCP, and UDP if the fetch is slow or the previous answer is over 1,232 bytes"),
 		effect: effect{text: "get the previous answer, or a truncated one", rules: []Rule{NeverWorse, Fresh}},
 		period: period{text: "while it lasts, until the previous answer is too old to be served stale"},
 	},

@@ -90,7 +90,8 @@ type Name struct {
 
 func (n Name) inCluster() bool { return n.TTL == 0 }
 
-// rateLimited reports whether [OverLimit] affects the name. CoreDNS resolves an alias's target.
+// rateLimited reports whether [OverLimit] affects the name. CoreDNS resolves an alias's target, so
+// the node's limit does not apply to an alias.
 func (n Name) rateLimited() bool { return n.External && !n.Alias }
 
 // SlowestResolver is the longest that the resolver behind CoreDNS takes while it is [ResolverSlow].

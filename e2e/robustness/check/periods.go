@@ -60,7 +60,7 @@ var (
 	}
 
 	awaitingReinjection = period{
-		text: fmt.Sprintf("those that began in the %s before; %s for glibc",
+		text: fmt.Sprintf("those that began in the %s before that failure or slowdown; %s for glibc",
 			inSeconds(earlyReinjection), inSeconds(2*earlyReinjection)),
 		covers: func(h *History, l Lookup) bool {
 			waitsUntil := min(l.end(), l.At+l.addressQueries()*earlyReinjection+Precision)
