@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"strconv"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -175,18 +174,18 @@ func TestIncompleteRefresh(t *testing.T) {
 		unsynced         bool
 		want             string
 	}{
-		{name: "large buffer", cached: 100, received: 70, buffer: 4096, want: "100 stale"},
-		{name: "socket", cached: 100, received: 70, buffer: 4096, socket: true, want: "100 stale"},
-		{name: "small buffer", cached: 100, received: 70, buffer: 1400, want: "70 TC"},
-		{name: "slow second fetch", cached: 100, received: 20, buffer: 512, refetch: time.Second, want: "20 TC"},
-		{name: "no records", cached: 100, buffer: 512, want: "29 TC stale"},
-		{name: "large only with EDNS", cached: 75, received: 70, buffer: 4096, want: "75 stale"},
-		{name: "large only with EDNS, small buffer", cached: 75, received: 70, buffer: 1232, want: "70 TC"},
+		{name: "large buffer", cached: 100, received: 70, buffer: 4096, want: "NOERROR 100 stale"},
+		{name: "socket", cached: 100, received: 70, buffer: 4096, socket: true, want: "NOERROR 100 stale"},
+		{name: "small buffer", cached: 100, received: 70, buffer: 1400, want: "NOERROR 70 TC"},
+		{name: "slow second fetch", cached: 100, received: 70, buffer: 512, refetch: time.Second, want: "NOERROR 29 TC"},
+		{name: "no records", cached: 100, buffer: 512, want: "NOERROR 29 TC stale"},
+		{name: "large only with EDNS", cached: 75, received: 70, buffer: 4096, want: "NOERROR 75 stale"},
+		{name: "large only with EDNS, small buffer", cached: 75, received: 70, buffer: 1232, want: "NOERROR 70 TC"},
 		{name: "the answer has grown", cached: 74, received: 70, buffer: 4096, want: reinjected},
-		{name: "the answer has grown, socket", cached: 74, received: 70, buffer: 4096, socket: true, want: "70 TC"},
+		{name: "the answer has grown, socket", cached: 74, received: 70, buffer: 4096, socket: true, want: "NOERROR 70 TC"},
 		{name: "client subnet", cached: 100, received: 70, buffer: 4096, subnet: true, want: reinjected},
 		{name: "truncated NXDOMAIN", cached: 100, buffer: 4096, removed: true, want: reinjected},
-		{name: "unsynced", cached: 100, received: 70, buffer: 4096, unsynced: true, want: "100 stale"},
+		{name: "unsynced", cached: 100, received: 70, buffer: 4096, unsynced: true, want: "NOERROR 100 stale"},
 		{name: "unsynced, hours old", cached: 100, received: 70, buffer: 4096, unsynced: true, age: 2 * time.Hour, want: reinjected},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
@@ -221,13 +220,13 @@ func TestIncompleteRefresh(t *testing.T) {
 	}
 }
 
-// records is like result, but describes a response by its number of answer records and its TC bit.
+// records is like result, but also gives a response's number of answer records and its TC bit.
 func (c *client) records() string {
 	select {
 	case reason := <-c.reinjected:
 		return "reinject " + reason.String()
 	case m := <-c.answers:
-		s := strconv.Itoa(len(m.Answer))
+		s := fmt.Sprintf("%s %d", dns.RcodeToString[m.Rcode], len(m.Answer))
 		if m.Truncated {
 			s += " TC"
 		}
