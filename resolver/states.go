@@ -151,8 +151,8 @@ func (r *Resolver) handleResult(s *Settings, q *query, o outcome, now time.Durat
 
 // handleUnfetched is handleResult for a truncated response whose rest is missing.
 func (r *Resolver) handleUnfetched(s *Settings, q *query, o outcome, now time.Duration) (state, outcome) {
-	// Prefer the answer that the stale timer would give to reinjection: kube-dns may have failed too.
-	// But where TCP never works, a small cached answer would keep hiding that the answer has grown.
+	// A reinjected query is lost if kube-dns has failed too, so use the stale timer's answer instead.
+	// That answer must be large: where TCP never works, a small one would keep hiding new records.
 	k := r.targetFacts(staleTimerFired, s, &q.target, now).known
 	size := k.expired.Len() + new(dnswire.OPT).Len() // upstream queries always have EDNS
 	usable := size > dnswire.UDPSize && k.expired.Rcode() == o.entry.Rcode() && q.target.Subnet == nil
