@@ -42,6 +42,9 @@ func (l Lookup) usesRules() bool { return l.usesListener() || l.Client.LinkLocal
 
 func (l Lookup) keepsConnection() bool { return l.Client.Pinned && l.Client.TCP }
 
+// heldOverLimit reports whether the lookup can wait in dnsguard while the node is [OverLimit].
+func (l Lookup) heldOverLimit() bool { return l.Name.rateLimited() && !l.Client.OptedOut }
+
 // queriesCluster reports whether the name or one of its search steps is in the cluster domain.
 func (l Lookup) queriesCluster() bool { return l.Name.inCluster() || l.Client.Search }
 

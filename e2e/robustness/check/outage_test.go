@@ -183,6 +183,7 @@ func TestOverLimit(t *testing.T) {
 		{"also resolved before", nil, lookups{resolved(5), resolved(15), lost}, SurvivesOutage},
 		{"A and AAAA in turn", nil, lookups{lookup(15, nxdomain.after(0.65), nxdomain, direct, glibc)}, excused},
 		{"later than two reinjections", nil, lookups{lookup(15, nxdomain.after(0.9), nxdomain, direct, glibc)}, NeverWorse},
+		{"never held", nil, lookups{lookup(15, nxdomain.after(0.65), nxdomain, direct, glibc, optedOut)}, NeverWorse},
 		{"musl asks for both at once", nil, lookups{lookup(15, nxdomain.after(0.65), nxdomain, direct, searches)}, NeverWorse},
 		{"the host's queries are not reinjected", nil, lookups{lookup(15, nxdomain, nxdomain, direct, onHost), lookup(25, timeout, timeout, direct, onHost)}, SurvivesOutage},
 	})

@@ -161,14 +161,14 @@ var (
 	reinjectedTwice = scope{
 		text: "external names",
 		includes: func(h *History, l Lookup) bool {
-			return l.addressQueries() == 2 && l.Name.rateLimited() && h.lateBy(l, 2*earlyReinjection)
+			return l.addressQueries() == 2 && l.heldOverLimit() && h.lateBy(l, 2*earlyReinjection)
 		},
 	}
 
 	uncachedExternal = scope{
 		text: "external names for which dnsguard may have no stale answer",
 		includes: func(h *History, l Lookup) bool {
-			return l.Name.rateLimited() && !l.Client.OptedOut && h.mayLackStale(l)
+			return l.heldOverLimit() && h.mayLackStale(l)
 		},
 	}
 
