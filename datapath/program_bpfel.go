@@ -20,8 +20,6 @@ type programAddress struct {
 
 type programAnswer struct {
 	_          structs.HostLayout
-	Version    uint64
-	Question   programQuestion
 	Stored     uint64
 	Expires    uint64
 	Slot       uint32
@@ -38,7 +36,6 @@ type programAnswer struct {
 	Stale      uint16
 	Body       [528]uint8
 	_          [2]byte
-	Check      uint64
 }
 
 type programClient struct {
@@ -71,7 +68,8 @@ type programDaemonState struct {
 	Suspended    uint32
 	BypassAll    uint32
 	Trace        uint32
-	Pad          [8]uint32
+	AnswerPuts   uint64
+	Pad          [6]uint32
 	OldestRecord uint64
 }
 
