@@ -158,6 +158,15 @@ func TestAdmission(t *testing.T) {
 
 		must(t, r.Update(Settings{Servers: serviceIPs, Exclude: []netip.Prefix{f.pods}}))
 		r.expectBypass("excluded", query, ReasonExcluded)
+		for _, whole := range families {
+			all := netip.PrefixFrom(whole.service, 0).Masked()
+			must(t, r.Update(Settings{Servers: serviceIPs, Exclude: []netip.Prefix{all}}))
+			if whole == f {
+				r.expectBypass("its family is excluded", query, ReasonExcluded)
+			} else {
+				r.expect("the other family is excluded", query, answered)
+			}
+		}
 		must(t, r.Update(Settings{Servers: serviceIPs, BypassAll: true}))
 		r.expectBypass("BypassAll", query, ReasonDisabled)
 		r.Pause()

@@ -164,7 +164,11 @@ func parsePrefix(text string) (netip.Prefix, error) {
 		return addr.Unmap().Prefix(addr.Unmap().BitLen())
 	}
 	prefix, err := netip.ParsePrefix(text)
-	return prefix.Masked(), err
+	prefix = prefix.Masked()
+	if addr := prefix.Addr(); addr.Is4In6() {
+		return addr.Unmap().Prefix(prefix.Bits() - 96) // ::ffff:10.0.0.0/104 is 10.0.0.0/8
+	}
+	return prefix, err
 }
 
 // maxDomainLen is the length in text of the longest name (RFC 1035 section 2.3.4).
