@@ -171,7 +171,7 @@ func TestFlowsShowsGracePeriod(t *testing.T) {
 		l.add(newFlow(1, podA))
 		l.table.Set(newFlow(2, podA)) // without an event
 		synctest.Wait()
-		flows, err := l.guard.Flows(l.t.Context())
+		flows, err := l.guard.Flows(l.t.Context(), ctguard.Filter{})
 		if err != nil || len(flows) != 2 || !flows[0].Postponed || flows[1].Postponed {
 			l.t.Errorf("Flows = %+v, %v; want only the first to be postponed", flows, err)
 		}

@@ -255,7 +255,7 @@ func TestNothingBeforeFirstSnapshot(t *testing.T) {
 		if r := l.table.Requests(); r != (ctguardtest.Requests{}) {
 			t.Errorf("unexpected table operations: %+v", r)
 		}
-		if fs, err := l.guard.Flows(t.Context()); err != nil || fs != nil {
+		if fs, err := l.guard.Flows(t.Context(), ctguard.Filter{}); err != nil || fs != nil {
 			t.Errorf("Flows = %v, %v", fs, err)
 		}
 		if s := l.guard.Stats().State; s != ctguard.Waiting {
@@ -277,7 +277,7 @@ func TestFlows(t *testing.T) {
 		table.Set(f)
 	}
 	g.Update(kubeDNS(podB))
-	fs, err := g.Flows(t.Context())
+	fs, err := g.Flows(t.Context(), ctguard.Filter{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -293,6 +293,9 @@ func TestFlows(t *testing.T) {
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Errorf("flows (-want +got):\n%s", diff)
 	}
+	if stale, err := g.Flows(t.Context(), ctguard.Filter{StaleOnly: true}); len(stale) != 2 {
+		t.Errorf("stale flows: got %v, %v; want two", stale, err)
+	}
 	if n := len(table.All()); n != 4 {
 		t.Errorf("%d flows left", n)
 	}
@@ -300,7 +303,7 @@ func TestFlows(t *testing.T) {
 		t.Errorf("%d probes without Run", n)
 	}
 	table.Fail(ctguard.OpDump, unix.EPERM)
-	if _, err := g.Flows(t.Context()); !errors.Is(err, unix.EPERM) {
+	if _, err := g.Flows(t.Context(), ctguard.Filter{}); !errors.Is(err, unix.EPERM) {
 		t.Errorf("Flows: %v", err)
 	}
 }

@@ -271,7 +271,7 @@ func TestInactive(t *testing.T) {
 				}
 
 				// Both removed endpoints have expired, and only podC answers probes.
-				flows, err := l.guard.Flows(t.Context())
+				flows, err := l.guard.Flows(t.Context(), ctguard.Filter{})
 				var got []ctguard.Reason
 				for _, f := range flows {
 					got = append(got, f.Reason)
@@ -280,6 +280,11 @@ func TestInactive(t *testing.T) {
 					t.Errorf("Flows = %v, %v; want %v", got, err, want)
 				}
 				l.wantDumps(1)
+
+				flows = slices.DeleteFunc(flows, func(d ctguard.Decision) bool { return d.Verdict != ctguard.Stale })
+				if stale, err := l.guard.Flows(t.Context(), ctguard.Filter{StaleOnly: true}); len(stale) != len(flows) {
+					t.Errorf("stale flows: got %v, %v; want %v", stale, err, flows)
+				}
 			})
 		})
 	}

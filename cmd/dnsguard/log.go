@@ -45,8 +45,8 @@ func logCommand() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		defer func() { _ = stream.Close() }()
-		return copyLog(ctx, cmd, json.NewDecoder(stream), *output)
+		defer func() { _ = stream.Body.Close() }()
+		return copyLog(ctx, cmd, json.NewDecoder(stream.Body), *output)
 	})
 }
 

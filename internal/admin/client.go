@@ -11,7 +11,11 @@ import (
 	"io/fs"
 	"net"
 	"net/http"
+	"net/url"
+	"strconv"
 	"strings"
+
+	"github.com/dnsguard/dnsguard/internal/admin/inspect"
 )
 
 // ErrNoDaemon means that the daemon is not running, not responding, or not accessible.
@@ -48,22 +52,37 @@ func GetJSON(ctx context.Context, socket, path string, v any) error {
 	return json.Unmarshal([]byte(body), v)
 }
 
+// GetFlows is [Get] for the result of [inspect.Inspector.Flows].
+func GetFlows(ctx context.Context, socket, clients string, stale bool) (flows []inspect.Flow, omitted int, err error) {
+	path := fmt.Sprintf("/flows?client=%s&stale=%t", url.QueryEscape(clients), stale)
+	resp, err := Open(ctx, http.MethodGet, socket, path)
+	if err != nil {
+		return nil, 0, err
+	}
+	defer func() { _ = resp.Body.Close() }()
+	if err := json.NewDecoder(resp.Body).Decode(&flows); err != nil {
+		return nil, 0, fmt.Errorf("read from %s: %w", socket, err)
+	}
+	omitted, err = strconv.Atoi(resp.Header.Get(omittedHeader))
+	return flows, omitted, err
+}
+
 // Call is [Get] for any HTTP method. It trims white space from the response.
 func Call(ctx context.Context, method, socket, path string) (string, error) {
-	body, err := Open(ctx, method, socket, path)
+	resp, err := Open(ctx, method, socket, path)
 	if err != nil {
 		return "", err
 	}
-	defer func() { _ = body.Close() }()
-	text, err := io.ReadAll(io.LimitReader(body, maxResponse))
+	defer func() { _ = resp.Body.Close() }()
+	text, err := io.ReadAll(io.LimitReader(resp.Body, maxResponse))
 	if err != nil {
 		return "", fmt.Errorf("read from %s: %w", socket, err)
 	}
 	return strings.TrimSpace(string(text)), nil
 }
 
-// Open is [Call] for a streaming response.
-func Open(ctx context.Context, method, socket, path string) (io.ReadCloser, error) {
+// Open is [Call] for a streaming response, whose body the caller must close.
+func Open(ctx context.Context, method, socket, path string) (*http.Response, error) {
 	client := &http.Client{Transport: &http.Transport{
 		DisableKeepAlives: true,
 		DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
@@ -90,5 +109,5 @@ func Open(ctx context.Context, method, socket, path string) (io.ReadCloser, erro
 		text, _ := io.ReadAll(io.LimitReader(resp.Body, maxErrorResponse)) // the status code suffices
 		return nil, &StatusError{Status: resp.StatusCode, text: strings.TrimSpace(string(text))}
 	}
-	return resp.Body, nil
+	return resp, nil
 }

@@ -173,11 +173,11 @@ func TestClient(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer stream.Close()
+	defer stream.Body.Close()
 	n.Respond(dns.RcodeSuccess)
 	n.Respond(dns.RcodeRefused)
 	var l status.Lookup
-	if err := json.NewDecoder(stream).Decode(&l); err != nil || l.Pod != inspecttest.Client || l.Rcode != "REFUSED" {
+	if err := json.NewDecoder(stream.Body).Decode(&l); err != nil || l.Pod != inspecttest.Client || l.Rcode != "REFUSED" {
 		t.Errorf("the log has %+v, error %v", l, err)
 	}
 }

@@ -47,7 +47,7 @@ func TestStatusFlows(t *testing.T) {
 		Name: "kube-system/kube-dns", Addrs: []netip.Addr{vip.Addr()},
 		Ports: []ctguard.Port{{Port: 53, Endpoints: []ctguard.Endpoint{{Addr: terminating, Serving: true, Terminating: true}, {Addr: next, Serving: true}}}},
 	}}})
-	flows, err := now.Guard.Flows(t.Context())
+	flows, err := now.Guard.Flows(t.Context(), ctguard.Filter{})
 	if err != nil || len(flows) != 2 {
 		t.Fatal(flows, err)
 	}
