@@ -91,6 +91,15 @@ func TestForwarding(t *testing.T) {
 	}
 }
 
+func TestForwardsWarning(t *testing.T) {
+	const warning = "the list is partial\n"
+	c := newCluster(t)
+	c.addDaemon("n1", prints(0, "[]\n", warning))
+	if code, out, errs := c.run("flows --node n1 -o json"); code != cli.ExitOK || out != "[]\n" || errs != warning {
+		t.Errorf("code %d, output %q, errors %q", code, out, errs)
+	}
+}
+
 // Exec works with current API servers, with those before 1.30, and through proxies that pass only
 // WebSocket or only SPDY.
 func TestProtocols(t *testing.T) {
@@ -468,6 +477,7 @@ func TestControlCharacters(t *testing.T) {
 	for line, daemon := range map[string]program{
 		"status --node n1":      prints(0, text, ""),
 		"flows --node n1":       prints(1, "", text),
+		"flush --node n1":       prints(0, "done", text),
 		"status --all":          prints(0, `{"diagnosis": "`+inJSON+`"}`, ""),
 		"top --all":             prints(0, `[{"workload": "`+inJSON+`"}]`, ""),
 		"log --all":             prints(0, `{"name": "`+inJSON+`"}`, ""),

@@ -8,6 +8,7 @@ import (
 	"io"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -118,11 +119,15 @@ func onePerImage(daemons []remote.Daemon) []remote.Daemon {
 	return samples
 }
 
-// forward runs the command on the only daemon, and passes on its output and exit code.
+// forward runs the command on the only daemon, and passes on its output, warning and exit code.
 func (s *session) forward(ctx context.Context, more ...string) error {
-	out, err := s.client.Output(ctx, s.daemons[0], singleTimeout, s.args(more...)...)
+	var warning strings.Builder
+	out, err := s.client.WithStderr(&warning).Output(ctx, s.daemons[0], singleTimeout, s.args(more...)...)
 	if _, err := s.cmd.OutOrStdout().Write(out); err != nil {
 		return err
+	}
+	if err == nil && warning.Len() > 0 {
+		s.warn("%s", strings.TrimSpace(warning.String()))
 	}
 	return nodeError(s.daemons[0], err)
 }

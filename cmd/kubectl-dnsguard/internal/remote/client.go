@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"net/url"
 	"strings"
 	"time"
@@ -64,7 +65,8 @@ func AddFlags(set *pflag.FlagSet, userAgent string) *Flags {
 type Client struct {
 	config    *rest.Config
 	api       *rest.RESTClient
-	namespace string // of the daemons
+	namespace string    // of the daemons
+	stderr    io.Writer // may be nil; see WithStderr
 }
 
 // Connect loads the kubeconfig as kubectl does. It does not contact the server.

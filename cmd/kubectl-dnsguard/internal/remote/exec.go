@@ -51,6 +51,14 @@ type CommandError struct {
 
 func (e *CommandError) Error() string { return cmp.Or(e.Message, "exit code "+strconv.Itoa(e.Code)) }
 
+// WithStderr returns a Client that copies to w the start of what a successful command has printed
+// to standard error.
+func (c *Client) WithStderr(w io.Writer) *Client {
+	copied := *c
+	copied.stderr = w
+	return &copied
+}
+
 // Output runs dnsguard with args in the daemon's pod and returns its standard output, also with a
 // [*CommandError]. --request-timeout overrides timeout. If the connection breaks after some output,
 // client-go reports success, and the exit code is lost.
@@ -130,6 +138,9 @@ func (c *Client) run(ctx context.Context, d Daemon, stdin stdinMode, args []stri
 		// GODEBUG=fips140=only would panic on the SHA-1 in the WebSocket handshake, which is not used
 		// for security (RFC 6455, section 10.8). TLS remains limited to approved algorithms.
 		fips140.WithoutEnforcement(func() { err = executor.StreamWithContext(quiet, streams) })
+	}
+	if err == nil && c.stderr != nil {
+		_, _ = c.stderr.Write(*stderr) // a lost warning must not fail the command
 	}
 	return c.execError(ctx, err, d, args[0], string(*stderr))
 }
