@@ -13,6 +13,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"strings"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -63,6 +64,47 @@ func TestPortRoutes(t *testing.T) {
 		if remote != want.remote || loopback != want.loopback {
 			t.Errorf("%s: a pod gets %d and loopback %d, want %+v", line, remote, loopback, want)
 		}
+	}
+}
+
+// stalledClient does not read its response until resume is closed.
+type stalledClient struct {
+	http.ResponseWriter
+	stalled func()
+	resume  chan struct{}
+}
+
+func (c stalledClient) Write(p []byte) (int, error) {
+	c.stalled()
+	<-c.resume
+	return len(p), nil
+}
+
+func TestConcurrentRequestsAreLimited(t *testing.T) {
+	const loopback = "127.0.0.1:4000"
+	for path, limit := range map[string]int{"/debug/pprof/heap": 1, "/debug/pprof/symbol": 1, "/statusz": 8} {
+		srv := serverOf(inspecttest.New(t))
+		port := srv.portRoutes()
+		expect := func(where string, h http.Handler, want int) {
+			if got := request(t, h, "GET "+path, loopback, nil).Code; got != want {
+				t.Errorf("%s %s: got %d, want %d", path, where, got, want)
+			}
+		}
+
+		var starting, running sync.WaitGroup
+		resume := make(chan struct{})
+		for range limit {
+			r := httptest.NewRequestWithContext(t.Context(), http.MethodGet, path, nil)
+			r.RemoteAddr = loopback
+			starting.Add(1)
+			running.Go(func() { port.ServeHTTP(stalledClient{httptest.NewRecorder(), sync.OnceFunc(starting.Done), resume}, r) })
+		}
+		starting.Wait()
+		expect("over the limit", port, http.StatusTooManyRequests)
+		expect("on the control socket", srv.controlRoutes(), http.StatusOK)
+		close(resume)
+		running.Wait()
+		expect("afterwards", port, http.StatusOK)
 	}
 }
 
