@@ -14,6 +14,9 @@ import (
 	"testing"
 	"time"
 
+	vnetlink "github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
+
 	"github.com/dnsguard/dnsguard/ctguard"
 	"github.com/dnsguard/dnsguard/internal/util/probe"
 )
@@ -257,6 +260,26 @@ func TestGracefulDeleteOfDeadPod(t *testing.T) {
 	eventually(t, "purge", func() bool { return n.guard.Stats().Deleted[ctguard.TerminatingUnresponsive] == 1 })
 	if who := query(t, c, vip4, replyTimeout); who != podB {
 		t.Errorf("%q answered, want %q", who, podB)
+	}
+}
+
+// A DNS pod of this node left before the guard started. Calico has a blackhole route for the
+// node's own block, so connect(2) to the pod's address fails with EINVAL.
+func TestBlackholedEndpoint(t *testing.T) {
+	const gone = "10.244.9.3:5353"
+	block := &net.IPNet{IP: net.IP{10, 244, 9, 0}, Mask: net.CIDRMask(26, 32)}
+	for name, kind := range map[string]int{"unreachable": unix.RTN_UNREACHABLE, "blackhole": unix.RTN_BLACKHOLE} {
+		t.Run(name, func(t *testing.T) {
+			var prober recordingProber
+			n := newNode(t, func(c *ctguard.Config) { c.Prober = &prober })
+			prober.Dial = n.dial
+			n.pod(podB)
+			n.proxy(vip4, podB)
+			n.do(func() error { return vnetlink.RouteAdd(&vnetlink.Route{Dst: block, Type: kind}) })
+			n.fill([]ctguard.Flow{flow("10.244.1.1:1", vip4, gone)})
+			n.guard.Update(snapshotOf(up(podB)))
+			eventually(t, "purge", func() bool { return n.guard.Stats().Deleted[ctguard.EndpointGone] == 1 })
+		})
 	}
 }
 

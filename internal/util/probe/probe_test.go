@@ -71,24 +71,40 @@ func TestProbe(t *testing.T) {
 	}
 }
 
+// unwritable is a connection whose writes fail.
+type unwritable struct {
+	net.Conn
+	err error
+}
+
+func (u unwritable) Write([]byte) (int, error) { return 0, u.err }
+
 func TestErrNotSent(t *testing.T) {
 	for _, tt := range []struct {
-		network string
-		err     error
-		notSent bool
+		network, op string
+		err         error
+		notSent     bool
 	}{
-		{"udp", syscall.EMFILE, true},
-		{"udp", syscall.EPERM, true},
-		{"udp", context.DeadlineExceeded, true},
-		{"udp", syscall.ENETUNREACH, false},
-		{"tcp", syscall.ECONNREFUSED, false},
-		{"tcp", context.DeadlineExceeded, false},
+		{"udp", "dial", syscall.EMFILE, true},
+		{"udp", "dial", syscall.EPERM, true},
+		{"udp", "dial", context.DeadlineExceeded, true},
+		{"udp", "dial", syscall.ENETUNREACH, false},
+		{"udp", "dial", syscall.EINVAL, false},
+		{"udp", "write", syscall.EINVAL, true},
+		{"udp", "write", syscall.Errno(126), false}, // Linux's ENOKEY
+		{"tcp", "dial", syscall.ECONNREFUSED, false},
+		{"tcp", "dial", context.DeadlineExceeded, false},
 	} {
 		p := Prober{Dial: func(context.Context, string, string) (net.Conn, error) {
-			return nil, &net.OpError{Op: "dial", Err: tt.err}
+			err := &net.OpError{Op: tt.op, Err: tt.err}
+			if tt.op == "dial" {
+				return nil, err
+			}
+			conn, _ := net.Pipe()
+			return unwritable{conn, err}, nil
 		}}
 		if _, err := p.Probe(t.Context(), tt.network, testServer); errors.Is(err, ErrNotSent) != tt.notSent || !errors.Is(err, tt.err) {
-			t.Errorf("%s, %v: got %v, want ErrNotSent: %v", tt.network, tt.err, err, tt.notSent)
+			t.Errorf("%s %s, %v: got %v, want ErrNotSent: %v", tt.op, tt.network, tt.err, err, tt.notSent)
 		}
 	}
 }
