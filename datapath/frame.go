@@ -153,6 +153,13 @@ func (f frame) finishIPHeader() {
 	f.put16(ip4Checksum, 0xffff^checksum(f[ethLen:ethLen+ip4Len], 0))
 }
 
+// allowFragmentation clears the DF flag of an IPv4 frame, which then needs an ID (RFC 6864).
+func (f frame) allowFragmentation(id uint32) {
+	f.put16(ip4ID, int(id&0xffff))
+	f.put16(ip4Fragment, 0)
+	f.finishIPHeader()
+}
+
 // fragments splits a frame from udpFrame into packets of the size that every host must accept
 // (RFC 791, RFC 8200). The MTU at the pod's end of the veth is not known.
 func (f frame) fragments(id uint32) (fragments []frame) {
