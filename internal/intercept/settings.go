@@ -64,10 +64,6 @@ func (s *Settings) Servers() []netip.Addr {
 	}
 }
 
-func (s *Settings) excludes(client netip.Addr) bool {
-	return slices.ContainsFunc(s.Exclude, func(p netip.Prefix) bool { return p.Contains(client) })
-}
-
 // NeedsDatapath reports whether the eBPF programs have to be loaded.
 func (s *Settings) NeedsDatapath() bool {
 	return s.Observe || s.Dataplane != nil || s.Settings.NeedsDatapath()

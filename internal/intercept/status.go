@@ -159,12 +159,12 @@ func (i *Interceptor) OutageAction(selected func(pod netip.Addr) bool) (act acce
 		return access.Bypass, false
 	}
 	s := i.settings.Load() // a pod stays in the table when it is excluded
-	return h.access.OutageAction(func(pod netip.Addr) bool { return selected(pod) && !s.excludes(pod) })
+	return h.access.OutageAction(func(pod netip.Addr) bool { return selected(pod) && !s.Excludes(pod) })
 }
 
 // intercepts implements [access.Config.Intercepted].
 func (i *Interceptor) intercepts(key datapath.Key) bool {
 	status := i.status.Load()
-	excluded := i.settings.Load().excludes(key.Client)
+	excluded := i.settings.Load().Excludes(key.Client)
 	return status.State.Active() && slices.Contains(status.Servers, key.Server) && !excluded
 }

@@ -88,3 +88,25 @@ func TestHostClientsOutlastPods(t *testing.T) {
 		f.expectAdmitted(podSNATAddr, podKey.Client, server.Allow) // it was redirected at the last moment
 	})
 }
+
+func TestExclusionEndsOldConnections(t *testing.T) {
+	run(t, func(f *fake) {
+		f.podAccess = server.Allow
+		for name, tt := range map[string]struct {
+			excluded, peer netip.Addr
+			age            time.Duration
+			want           server.Access
+		}{
+			"pod":                   {podKey.Client, podSNATAddr, time.Hour, server.Deny},
+			"pod without eBPF":      {podKey.Client, podKey.Client, time.Hour, server.Deny},
+			"new connection":        {podKey.Client, podSNATAddr, bypassGrace / 2, server.Allow},
+			"another pod":           {podKey.Client.Next(), podSNATAddr, time.Hour, server.Allow},
+			"only its SNAT address": {podSNATAddr, podSNATAddr, time.Hour, server.Allow},
+		} {
+			f.update(func(s *State) { s.Exclude = []netip.Prefix{netip.PrefixFrom(tt.excluded, tt.excluded.BitLen())} })
+			if _, got := f.manager.listener.admit(netip.AddrPortFrom(tt.peer, 40000), resolver.TCP, tt.age); got != tt.want {
+				f.Errorf("%s: got access %d, want %d", name, got, tt.want)
+			}
+		}
+	})
+}

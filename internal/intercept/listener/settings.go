@@ -49,6 +49,11 @@ func (s *Settings) Servers() []netip.Addr {
 	return servers
 }
 
+// Excludes reports whether client is in Exclude.
+func (s *Settings) Excludes(client netip.Addr) bool {
+	return slices.ContainsFunc(s.Exclude, func(p netip.Prefix) bool { return p.Contains(client) })
+}
+
 // NeedsDatapath reports whether the eBPF programs have to be loaded.
 func (s *Settings) NeedsDatapath() bool { return !s.RulesOnly && !s.withoutEBPF() }
 
