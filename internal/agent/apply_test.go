@@ -13,6 +13,7 @@ import (
 	"github.com/miekg/dns"
 
 	"github.com/dnsguard/dnsguard/e2e/testbed/hostenv"
+	"github.com/dnsguard/dnsguard/internal/finding"
 	"github.com/dnsguard/dnsguard/internal/kube"
 	"github.com/dnsguard/dnsguard/internal/settings"
 	"github.com/dnsguard/dnsguard/resolver"
@@ -37,6 +38,31 @@ func TestNewForwarderWhileDown(t *testing.T) {
 	}
 	if !a.forwarder.Down([]byte{0}) {
 		t.Error("the Service is considered healthy")
+	}
+}
+
+func TestOffSwitchAfterRejectedFile(t *testing.T) {
+	const clusterIP = "127.99.99.99"
+	t.Setenv("KUBE_DNS_SERVICE_HOST", clusterIP)
+	resolvConf := filepath.Join(t.TempDir(), "resolv.conf")
+	writeFile(t, resolvConf, "nameserver 127.99.99.1\n")
+	a := startedWithAPI(t, "https://127.0.0.1:1", fmt.Sprintf("{zones: [corp.example], servers: [%q]}", resolvConf))
+	before := a.forwarder
+
+	writeFile(t, resolvConf, "nameserver "+clusterIP+"\n")
+	off := &kube.DNSService{ClusterIPs: []netip.Addr{netip.MustParseAddr(clusterIP)}, Intercept: "false"}
+	if err := a.handleCluster(&kube.State{Listed: true, DNS: off}); err != nil {
+		t.Fatal(err)
+	}
+	if a.settings.Cluster.DNS != off {
+		t.Error("the off switch is not applied")
+	}
+	if a.forwarder != before {
+		t.Errorf("the routes have changed to %v", a.settings.Upstream.Routes)
+	}
+	a.pollHost()
+	if !a.conditions.Has(finding.HostChangeRejected) {
+		t.Error("the file is not reported")
 	}
 }
 
