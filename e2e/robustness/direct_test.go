@@ -149,6 +149,7 @@ func (c *client) corefileNames(edited bool) []name {
 
 	stub := c.externalName("stub", "www", dns.TypeA, addr(41))
 	stub.FQDN = c.Kind + "." + stubZone
+	stub.Stub = true
 	stub.stubRecords = fmt.Sprintln(stub.FQDN, "A", stub.answer)
 	stub.records = fmt.Sprintln(stub.FQDN, "A", public)
 

@@ -86,6 +86,7 @@ type Name struct {
 	External   bool          `json:",omitzero"` // CoreDNS needs its upstream resolver to answer
 	Direct     bool          `json:",omitzero"` // dnsguard forwards it to that resolver itself
 	Alias      bool          `json:",omitzero"` // an ExternalName Service
+	Stub       bool          `json:",omitzero"` // in a zone that CoreDNS forwards to a server of its own
 	Large      bool          `json:",omitzero"` // over 1,232 bytes
 	TTL        time.Duration `json:",omitzero"` // how long CoreDNS itself may return an old value
 	ClusterIP  bool          `json:",omitzero"` // of a Service, which dnsguard can answer from its watch
@@ -93,9 +94,9 @@ type Name struct {
 
 func (n Name) inCluster() bool { return n.TTL == 0 }
 
-// rateLimited reports whether [OverLimit] affects the name. CoreDNS resolves an alias's target, so
-// the node's limit does not apply to an alias.
-func (n Name) rateLimited() bool { return n.External && !n.Alias }
+// rateLimited reports whether [OverLimit] affects the name. CoreDNS resolves an alias's target and
+// the stub zone's names, so the node's limit does not apply to them.
+func (n Name) rateLimited() bool { return n.External && !n.Alias && !n.Stub }
 
 // SlowestResolver is the longest that the resolver behind CoreDNS takes while it is [ResolverSlow].
 const SlowestResolver = 1600 * time.Millisecond

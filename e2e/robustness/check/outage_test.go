@@ -5,6 +5,11 @@ import "testing"
 func inNewPod(l *Lookup) { l.Pod = "web-2" }
 func alias(l *Lookup)    { l.Name.Alias = true }
 
+func inStubZone(l *Lookup) {
+	outside(l)
+	l.Name.Stub = true
+}
+
 func direct(l *Lookup) {
 	created(l)
 	outside(l)
@@ -156,6 +161,7 @@ func TestWaitsOnce(t *testing.T) {
 		{"hidden failure", nil, lookups{waits(15), lookup(25, old.after(1.2), timeout, outside, alias, searches)}, excused},
 		{"prompt", nil, lookups{waits(15), lookup(25, old.after(0.1), timeout, outside)}, ""},
 		{"a retransmission may have refreshed it", windows{window(OverLimit, 14, 30)}, lookups{waits(15), waits(25)}, ""},
+		{"the limit spares the stub zone", windows{window(OverLimit, 14, 30)}, lookups{waits(15), lookup(25, old.after(1.2), timeout, inStubZone)}, WaitsOnce},
 		{"in the next failure", windows{window(ResolverDown, 60, 90)}, lookups{waits(15), waits(65)}, ""},
 	})
 }
@@ -184,6 +190,7 @@ func TestOverLimit(t *testing.T) {
 		{"A and AAAA in turn", nil, lookups{lookup(15, nxdomain.after(0.65), nxdomain, direct, glibc)}, excused},
 		{"later than two reinjections", nil, lookups{lookup(15, nxdomain.after(0.9), nxdomain, direct, glibc)}, NeverWorse},
 		{"never held", nil, lookups{lookup(15, nxdomain.after(0.65), nxdomain, direct, glibc, optedOut)}, NeverWorse},
+		{"stub zone", nil, lookups{lookup(15, timeout, old, inStubZone, onHost)}, NeverWorse},
 		{"musl asks for both at once", nil, lookups{lookup(15, nxdomain.after(0.65), nxdomain, direct, searches)}, NeverWorse},
 		{"the host's queries are not reinjected", nil, lookups{lookup(15, nxdomain, nxdomain, direct, onHost), lookup(25, timeout, timeout, direct, onHost)}, SurvivesOutage},
 	})
