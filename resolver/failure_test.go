@@ -396,3 +396,43 @@ func TestBlockKeepsItsExtendedError(t *testing.T) {
 		}
 	})
 }
+
+// The end of an outage drops the cached failures, but not their backoff. The differential test's
+// bound after CoreDNS has synced depends on that.
+func TestQueryFailsJustAfterRecovery(t *testing.T) {
+	for name, tt := range map[string]struct{ failsAfter, staleFor time.Duration }{
+		"before the recovery": {0, 0},
+		"after the recovery":  {2 * time.Second, 5 * time.Second},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				r, f, c := withOldAnswer(t, time.Minute)
+				r.SetOutage(true)
+				f.answer = servfail
+				for range 3 { // the backoff grows
+					c.lookup("a.example.")
+					time.Sleep(5 * time.Second)
+				}
+				f.answer = func(ctx context.Context, m *dns.Msg) error {
+					time.Sleep(tt.failsAfter)
+					return servfail(ctx, m)
+				}
+				c.query(newQuery("a.example.", dns.TypeA))
+				time.Sleep(time.Second)
+				r.SetOutage(false)
+				time.Sleep(time.Second)
+				synctest.Wait()
+				c.result()
+
+				f.answer = addressOf(t, 30)
+				start := time.Now()
+				for ede(c.lookup("a.example.")) == int(dns.ExtendedErrorCodeStaleAnswer) && time.Since(start) < time.Minute {
+					time.Sleep(100 * time.Millisecond)
+				}
+				if got := time.Since(start); got != tt.staleFor {
+					t.Errorf("the answer was stale for another %v, want %v", got, tt.staleFor)
+				}
+			})
+		})
+	}
+}

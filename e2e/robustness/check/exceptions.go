@@ -46,6 +46,9 @@ const (
 	watchBackoff = time.Minute
 	// failureTTL is how long dnsguard and CoreDNS's cache plugin each keep a SERVFAIL.
 	failureTTL = 5 * time.Second
+	// errorWait is how long dnsguard's upstream query can last if one attempt gets SERVFAIL and another
+	// no response: half of timeouts.total, and one interval of the retransmission timer.
+	errorWait = 3 * time.Second
 	// forwardTimeout is how long CoreDNS's forward plugin tries to resolve a query.
 	forwardTimeout = 5 * time.Second
 	// readTimeout is how long one of its attempts waits. The query can fail that long after a

@@ -123,9 +123,13 @@ func TestUnsynced(t *testing.T) {
 		{"stale", nil, lookups{lookup(120, old, servfail)}, excused},
 		{"stale external name", nil, lookups{lookup(120, old, current, outside)}, Fresh},
 		{"cached SERVFAIL", nil, lookups{unknown, lookup(142, servfail, current, created)}, excused},
+		{"SERVFAIL after the recovery", nil, lookups{lookup(139, servfail.after(2), servfail, created), lookup(145, servfail, current, created)}, excused},
 		{"SERVFAIL cached for longer", nil, lookups{unknown, lookup(143, servfail, current, created)}, NeverWorse},
 		{"new SERVFAIL afterwards", nil, lookups{lookup(141, servfail, current, created)}, NeverWorse},
 		{"stale afterwards", nil, lookups{lookup(143, old, current)}, Fresh},
+		{"its refresh was in flight", nil, lookups{lookup(139, old, servfail), lookup(147, old, current)}, excused},
+		{"its refresh had ended", nil, lookups{lookup(136, old, servfail), lookup(143, old, current)}, excused + Fresh},
+		{"that failure has expired", nil, lookups{lookup(139, old, servfail), lookup(148, old, current)}, excused + Fresh},
 	})
 }
 

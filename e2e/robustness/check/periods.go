@@ -149,15 +149,19 @@ var (
 	// dnsguard drops its cached failures when it leaves the unsynced state. With only one unsynced
 	// endpoint it never enters that state, so they have to expire.
 	afterSync = period{
-		text: fmt.Sprintf("the first %s; %s if only some endpoints were unsynced",
-			inSeconds(detection), inSeconds(failureTTL)),
+		text: "the first " + inSeconds(detection) + longerAfterSync,
 		covers: func(h *History, l Lookup) bool {
-			return after(detection, Unsynced).covers(h, l) || after(failureTTL, PartlyUnsynced).covers(h, l)
+			cached := after(detection, Unsynced).covers(h, l) || after(failureTTL, PartlyUnsynced).covers(h, l)
+			return cached || h.failedAfterSync(l)
 		},
 	}
 
+	longerAfterSync = fmt.Sprintf(
+		"; %s if only some endpoints were unsynced; %s if the name's query was in flight when CoreDNS synced",
+		inSeconds(failureTTL), inSeconds(errorWait+failureTTL))
+
 	untilSynced = period{
-		text: fmt.Sprintf("%s; %s if only some endpoints were unsynced", lasting(detection), inSeconds(failureTTL)),
+		text: lasting(detection) + longerAfterSync,
 		covers: func(h *History, l Lookup) bool {
 			return during(0, Unsynced, PartlyUnsynced).covers(h, l) || afterSync.covers(h, l)
 		},
@@ -320,3 +324,15 @@ func lasting(d time.Duration) string {
 }
 
 func inSeconds(d time.Duration) string { return fmt.Sprintf("%g s", d.Seconds()) }
+
+// failedAfterSync reports whether dnsguard may have cached a failure for l's name just after CoreDNS
+// synced, because an upstream query was still in flight then.
+func (h *History) failedAfterSync(l Lookup) bool {
+	return h.before(l, func(e Lookup) bool {
+		failed := e.At + errorWait // the query continues after a stale answer
+		if e.Guarded.Failure != "" {
+			failed = min(failed, e.At+e.Guarded.Took)
+		}
+		return h.ended(e.At, failed, Unsynced, PartlyUnsynced) && l.At <= failed+failureTTL+Precision
+	})
+}

@@ -21,6 +21,7 @@ func TestSavedHistories(t *testing.T) {
 		"open-connection-in-hang": nil,
 		"new-port-during-outage":  nil,
 		"unsynced-without-api":    nil,
+		"seed-74":                 nil,
 		"seed-406":                nil,
 		"starved-through-outage":  nil,
 
