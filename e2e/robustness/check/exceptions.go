@@ -264,11 +264,27 @@ var exceptions = []exception{
 		period: during(0, TCPBlocked, ResolverSlow),
 	},
 	{
-		kind:   limit,
-		event:  "a cached answer changes, and the node can fetch only part of the new one",
-		scope:  untested("TCP, and UDP if the fetch is slow or the previous answer is over 1,232 bytes"),
+		kind:  limit,
+		event: "a cached answer changes, and the node can fetch only part of the new one",
+		scope: untested("TCP; UDP if the stale timer fires during the fetch, " +
+			"or if the previous answer is over 1,232 bytes and a query with the largest buffer gets no answer"),
 		effect: effect{text: "get the previous answer, or a truncated one", rules: []Rule{NeverWorse, Fresh}},
 		period: period{text: "while it lasts, until the previous answer is too old to be served stale"},
+	},
+	{
+		kind: limit,
+		event: "only the node's TCP to CoreDNS is blocked, and large UDP responses do not arrive either, " +
+			"as with `bufsize 1232`",
+		scope:  untested("answers over 1,232 bytes, for clients that retry over TCP"),
+		effect: fail,
+		period: period{text: "while it lasts"},
+	},
+	{
+		kind:   limit,
+		event:  "a pod forwards to a client over a link with a smaller MTU",
+		scope:  untested("UDP over IPv6, if the response exceeds that MTU"),
+		effect: fail,
+		period: period{text: "while it lasts"},
 	},
 	{
 		kind:   limit,
