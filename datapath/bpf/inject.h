@@ -29,6 +29,14 @@ static __always_inline int is_injected(__u32 mark)
 	return mark >= MARK_REINJECT && mark <= MARK_COPY;
 }
 
+/* is_reinjected reports whether the daemon has left a client's packet to the kube-proxy path.
+ * Do not keep the result in struct packet: the verifier does not track a nonzero one-byte field,
+ * and would verify answer_query again for each mark. */
+static __always_inline int is_reinjected(__u32 mark)
+{
+	return mark == MARK_REINJECT || mark == MARK_COUNT_ONLY;
+}
+
 static __always_inline int is_pending(__u32 mark)
 {
 	return is_injected(mark - MARK_PENDING);

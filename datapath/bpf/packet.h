@@ -40,8 +40,7 @@ struct packet {
 	__u32 l4; /* offset of the transport header; 0 if it was not found */
 	__be16 sport, dport;
 	__u8 protocol, ipv6;
-	__u8 irregular;            /* a fragment, or has IP options or extension headers */
-	__u8 reinjected, replayed; /* see enum mark */
+	__u8 irregular; /* a fragment, or has IP options or extension headers */
 };
 
 /* The layout is that of bpf_sock_tuple.ipv6. */

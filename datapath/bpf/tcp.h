@@ -167,11 +167,11 @@ static __always_inline int within_syn_rate(struct client *client, __u64 now)
 /* tcp_from_pod returns the verdict for a segment to port 53 of an intercepted address.
  * It has its own stack frame, which would otherwise add to that of a cache hit. */
 static __noinline int tcp_from_pod(struct __sk_buff *skb, struct packet *p, struct daemon_state *daemon,
-				   struct client *client)
+				   struct client *client, __u32 mark)
 {
 	struct tcphdr tcp = {};
 	struct listener *l = get_listener(p->ipv6);
-	if (!l || p->reinjected || p->irregular || skb->vlan_present)
+	if (!l || is_reinjected(mark) || p->irregular || skb->vlan_present)
 		return NEXT;
 	if (bpf_skb_load_bytes(skb, p->l4, &tcp, sizeof tcp))
 		return NEXT;
@@ -198,7 +198,7 @@ static __noinline int tcp_from_pod(struct __sk_buff *skb, struct packet *p, stru
 		return NEXT;
 
 	enum outcome outcome = admit(daemon, client, now);
-	if (outcome == UNKNOWN && !p->replayed)
+	if (outcome == UNKNOWN && mark != MARK_REPLAY)
 		return deliver(skb, p, daemon, client, now) == DELIVERED ? DROP : NEXT;
 	if (outcome != LEASED && outcome != UNKNOWN) /* by replaying a SYN, the daemon admits it without a lease */
 		return NEXT;
