@@ -175,9 +175,14 @@ func (d *daemon) awaitReady() {
 			d.t.Logf("last response from /readyz: %q", last)
 		}
 	}()
-	// On an emulated kernel the eBPF verifier alone takes about 10 s.
+	// On an emulated kernel the eBPF verifier alone takes about 10 s. It shares one CPU with these
+	// requests, so they may use only about a tenth of the time.
+	var pause time.Duration
 	awaitWithin(d.t, 3*eventually, "ready", func() bool {
+		time.Sleep(pause)
+		start := time.Now()
 		last = d.get("/readyz")
+		pause = min(9*time.Since(start), time.Second)
 		return strings.HasPrefix(last, "ok")
 	})
 }
