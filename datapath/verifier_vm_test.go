@@ -14,10 +14,10 @@ import (
 )
 
 // The daemon waits for the verifier at every start. The number of verified instructions depends on
-// the kernel, and is highest on old ones, so only scripts/kernels.sh runs this test.
+// the kernel, so only scripts/kernels.sh runs this test.
 func TestKernelVerifierBudget(t *testing.T) {
 	testenv.Require(t)
-	const budget = 80_000 // instructions; dnsguard_ingress needs about 60,000 on Linux 5.10 and 6.1
+	const budget = 80_000 // instructions; dnsguard_ingress needs 60,000 on Linux 5.10, and about 69,000 on 7.2
 	must(t, rlimit.RemoveMemlock())
 	spec, err := loadProgram()
 	must(t, err)
