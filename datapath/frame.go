@@ -160,13 +160,15 @@ func (f frame) allowFragmentation(id uint32) {
 	f.finishIPHeader()
 }
 
-// fragments splits a frame from udpFrame into packets of the size that every host must accept
-// (RFC 791, RFC 8200). The MTU at the pod's end of the veth is not known.
+// The sizes in bytes of the IP packets that every host must accept (RFC 791, RFC 8200).
+const (
+	ip4MinSize = 576
+	ip6MinSize = 1280
+)
+
+// fragments splits a frame from udpFrame into packets of the size that every host must accept.
+// The MTU at the pod's end of the veth is not known.
 func (f frame) fragments(id uint32) (fragments []frame) {
-	const (
-		ip4MinSize = 576
-		ip6MinSize = 1280
-	)
 	header := f[:f.l4()]
 	data := f[f.l4():]
 	size := ip6MinSize - ip6Len - fragmentLen
