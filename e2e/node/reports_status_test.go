@@ -41,6 +41,16 @@ func TestDiagnosis(t *testing.T) {
 			findings: []string{"degraded dns-pods-unreachable"}, optional: []string{"workload-timeouts", "workload-slow"},
 		},
 		{
+			name: "blackhole route to the Service",
+			run: func(n *node, pod *testbed.Pod) {
+				n.run("ip", "route", "add", "blackhole", "10.96.0.0/16")
+				must(n.t, n.query(pod.Namespace, "udp", clusterIP4, cachedName))
+				n.keepLookingUp(pod, "db.pay")
+			},
+			code: exitOK, text: "The DNS Service kube-system/kube-dns cannot be reached from the host network",
+			findings: []string{"notice dns-pods-unreachable"}, optional: []string{"upstream-down", "listener-unavailable"},
+		},
+		{
 			name: "kube-proxy stopped",
 			run: func(n *node, pod *testbed.Pod) {
 				n.stopProxy(5 * time.Second)
@@ -120,6 +130,22 @@ func TestStatusDiagnosesWithoutTraffic(t *testing.T) {
 				t.Errorf("flows does not name the pods:\n%s", out)
 			}
 		})
+	}
+}
+
+// A blackhole route says nothing about the Service, but a DNS pod behind one is unreachable for pods too.
+func TestStatusCountsBlackholedPodAsSilent(t *testing.T) {
+	t.Parallel()
+	n := newNode(t)
+	d := n.start("a", intercepting(n)...)
+	defer d.stop()
+	d.awaitProbed()
+	n.run("ip", "route", "replace", "blackhole", n.dns[0].IP4.String())
+	d.awaitDiagnosis(exitFailure, "This node cannot reach DNS pod dns-a:")
+	for _, p := range d.status().DNSPods {
+		if p.Probes == 0 {
+			t.Errorf("the probes of %s count as not sent", p.Name)
+		}
 	}
 }
 
