@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"sync"
 	"time"
 
@@ -116,7 +117,24 @@ func (d *daemon) kill() error {
 	}
 }
 
+// awaitSignalHandler waits until the process can handle SIGTERM, which kills any Go program in its
+// first milliseconds. The daemon installs its handler before it logs that it is starting.
+func (d *daemon) awaitSignalHandler() error {
+	ctx, cancel := context.WithTimeout(d.node.t.Context(), readyTimeout)
+	defer cancel()
+	return d.Await(ctx, func() error {
+		if !strings.Contains(d.Log.String(), "msg=starting") {
+			return errors.New("it has not logged its start")
+		}
+		return nil
+	})
+}
+
+// shutDown sends SIGTERM, and returns an error unless the process exits with status 0.
 func (d *daemon) shutDown() error {
+	if err := d.awaitSignalHandler(); err != nil {
+		return fmt.Errorf("dnsguard: %w\n%s", err, d.Log)
+	}
 	d.mounting.Lock()
 	defer d.mounting.Unlock()
 	return d.Shutdown(d.node.t.Context())
