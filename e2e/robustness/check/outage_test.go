@@ -67,6 +67,7 @@ func TestDeniedPodInOutage(t *testing.T) {
 		{"just after it", nil, lookups{lookup(45, old, timeout, inNewPod)}, excused},
 		{"beyond the bound", nil, lookups{lookup(45.3, old, timeout, inNewPod)}, Policies},
 		{"known to be denied", nil, lookups{probed, answered}, Policies},
+		{"known to be denied over TCP", nil, lookups{lookup(5, timeout, timeout, inNewPod, connected), answered}, Policies},
 		{"probes interrupted", nil, lookups{lookup(9.8, timeout, timeout, inNewPod), answered}, excused},
 		{"denial lost in a restart", windows{window(Down, 8, 9)}, lookups{probed, answered}, excused},
 		{"denial kept in a hang", windows{window(Hung, 8, 9)}, lookups{probed, answered}, Policies},
@@ -173,10 +174,16 @@ func TestWaitsOnce(t *testing.T) {
 func TestDirectForwarding(t *testing.T) {
 	lost := lookups{lookup(20, timeout, timeout, direct)}
 	outage, oneDown := window(Outage, 10, 40), window(ResolverDown, 10, 40)
+	restarted := windows{window(Down, 10, 12), window(Outage, 50, 70)}
+	connectedAt := func(at float64) lookups {
+		return lookups{lookup(30, old.dialed(at), old, connected), lookup(60, timeout.dialed(60), timeout, direct, connected)}
+	}
 	checkOutage(t, nil, []outageCase{
 		{"new name in an outage", windows{outage}, lost, SurvivesOutage},
 		{"before the detection", windows{outage}, lookups{lookup(11, timeout, timeout, direct)}, ""},
 		{"new pod", windows{outage}, lookups{lookup(20, timeout, timeout, direct, inNewPod)}, ""},
+		{"connected to kube-dns since a restart", restarted, connectedAt(11), ""},
+		{"connected to the new daemon", restarted, connectedAt(30), SurvivesOutage},
 		{"no resolver either", windows{outage, oneDown, window(NoResolver, 10, 40)}, lost, ""},
 		{"one resolver fails", windows{oneDown}, lost, FailsOver},
 		{"slow failover", windows{oneDown}, lookups{lookup(20, nxdomain.after(1), timeout, direct)}, FailsOver},
