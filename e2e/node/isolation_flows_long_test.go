@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -14,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/dnsguard/dnsguard/e2e/testbed"
+	"github.com/dnsguard/dnsguard/e2e/testbed/hostenv"
 	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 	"github.com/dnsguard/dnsguard/internal/admin/inspect"
 )
@@ -59,6 +61,12 @@ func TestCommandsWithManyFlows(t *testing.T) {
 	const pods, flowsPerPod = 10, 25_000
 	group := testenv.NewMemoryGroup(t, memoryLimit)
 	n := newNode(t)
+	const sysctl = "net.netfilter.nf_conntrack_max"
+	limit, err := strconv.Atoi(strings.TrimSpace(n.run("sysctl", "-n", sysctl)))
+	must(t, err)
+	if limit < pods*flowsPerPod {
+		hostenv.Missing(t, fmt.Errorf("room for %d conntrack entries: raise the host's %s from %d", pods*flowsPerPod, sysctl, limit))
+	}
 	d := n.startIn(group, "log: {level: error}")
 	defer d.stop()
 	n.awaitIntercepted(n.pod, clusterIP4)

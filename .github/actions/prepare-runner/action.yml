@@ -13,3 +13,6 @@ runs:
         sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0
         # Bridged pods need it to reach Services, and it is not loaded on demand.
         sudo modprobe br_netfilter
+        # One load test needs 250,000 conntrack entries, and another has to fill the table.
+        sudo modprobe nf_conntrack
+        sudo sysctl -w net.netfilter.nf_conntrack_max=262144
