@@ -110,10 +110,11 @@ stage_random() {
 		-args -seeds "${SEEDS:?set it to a range such as 1-8}"
 }
 
-# totals LOG prints the differential test's totals, which gotestsum shows only for a failed run.
-totals() {
-	local name='Test(Faults|Schedules)[^"]*' text='[0-9]+ lookups: .*|exception to .*'
-	sed -nE 's/.*"Test":"('"$name"')","Output":"[^:]*:[0-9]+: ('"$text"')\\n"}$/\1: \3/p' "$1" | sed 's/\\//g'
+# logged REGEX LOG prints the matching messages of the differential test, grouped by schedule.
+logged() {
+	local name='Test(Faults|Schedules)[^"]*' text=$1
+	sed -nE 's/.*"Test":"('"$name"')","Output":" *([^ :]*:[0-9]+: )?('"$text"')\\n"}$/\1: \4/p' "$2" |
+		sed 's/\\//g' | sort -s -k 1,1
 }
 
 for stage in "${@:-}"; do
@@ -145,9 +146,12 @@ for stage; do
 		result=FAIL
 		status=1
 	fi
-	totals "$log"
+	logged '[0-9]+ lookups: .*' "$log" # the totals, which gotestsum shows only for a failed run
 	printf '%-4s  %-10s %5d s\n' "$result" "$stage" $((SECONDS - begin)) >>"$summary"
-	awk -f scripts/summary.awk "$log" | sort | sed 's/^/      /' >>"$summary"
+	{
+		awk -f scripts/summary.awk "$log" | sort
+		logged '(VIOLATION of|clients:|names:|to repeat:) .*' "$log"
+	} | sed 's/^/      /' >>"$summary"
 done
 echo "== summary after $SECONDS s"
 cat "$summary"

@@ -124,13 +124,16 @@ func verify(t *testing.T, name string, s schedule) {
 		if !s.floods() {
 			t.Parallel()
 		}
-		report := judge(t, record(t, built(t), s))
+		h := record(t, built(t), s)
+		report := judge(t, h)
 		for _, f := range report.Findings {
 			if f.Exception == "" {
 				t.Errorf("%q is violated", f.Rule)
 			}
 		}
 		if t.Failed() {
+			// scripts/test.sh copies this line and the violations to its summary.
+			t.Logf("to repeat: go test -tags long ./e2e/robustness -count=1 -v -run TestSchedules -schedule '%s'", h.Schedule)
 			return // the checker has allowed for stalls, so a violation is conclusive
 		}
 		requireUndisturbed(t, report)
