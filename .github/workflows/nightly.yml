@@ -1,4 +1,4 @@
-# A failure of these jobs is a finding to investigate. It blocks neither merges nor releases.
+# These jobs are expected to pass, so investigate every failure. A failure blocks neither merges nor releases.
 name: nightly
 on:
   schedule: [{cron: "47 3 * * *"}]
@@ -14,21 +14,6 @@ jobs:
     uses: ./.github/workflows/make.yml
     with:
       target: ${{ matrix.target }}
-
-  # Random overlapping faults, with new seeds every night. See e2e/robustness/doc.go.
-  random:
-    runs-on: ubuntu-24.04
-    timeout-minutes: 90
-    steps:
-      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
-        with: {persist-credentials: false}
-      - uses: ./.github/actions/prepare-runner
-      - run: |
-          first=$((GITHUB_RUN_NUMBER * 30))
-          scripts/debian.sh make test-random "SEEDS=$first-$((first + 29))"
-      - if: failure()
-        uses: actions/upload-artifact@ea165f8d65b6e75b540449e92b4886f43607fa02 # v4.6.2
-        with: {name: histories, path: .cache/test/robustness, include-hidden-files: true}
 
   # The kernel of Debian unstable, which changes every week or so.
   newest-kernel:

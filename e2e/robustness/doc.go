@@ -36,10 +36,6 @@
 // # When a run fails
 //
 // Every run leaves its history and the daemon's log in .cache/test/robustness, until the same
-// test runs again. Reduce the schedule to the events that the violation needs, and add the
-// result to the regression schedules. The fix also needs a test in the gate.
-//
-//	go test -tags long ./e2e/robustness -v -timeout 1h -run TestSchedules -schedule '...' -shrink 'never worse'
-//
-// After a change to the checker, -recheck judges those histories again without root.
+// test runs again. "When a seed fails" in README.md explains -recheck and -shrink, and what to do
+// about a violation.
 package robustness
