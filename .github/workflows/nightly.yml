@@ -108,6 +108,12 @@ jobs:
       - uses: actions/setup-go@b7ad1dad31e06c5925ef5d2fc7ad053ef454303e # v7.0.0
         with: {go-version: "${{ matrix.go }}", check-latest: true}
       - run: make test
+      # arm64 orders memory accesses less strictly than amd64, and these races need two real CPUs.
+      - if: runner.os == 'Linux' && runner.arch == 'ARM64'
+        env: {CGO_ENABLED: 0, GOFLAGS: -trimpath} # to share the Makefile's build cache
+        run: >-
+          go test -exec 'sudo env DNSGUARD_REQUIRE_KERNEL=1' ./datapath -count=5 -v
+          -run '^TestKernelHits(WhileEntriesAreReused|DespiteOneUpdate)$'
 
   # Like a rootless container in a company's network: root without eBPF, no IPv6, and a proxy.
   test-restricted:
