@@ -258,7 +258,9 @@ var exceptions = []exception{
 		event: "an answer over 1,232 bytes is fetched a second time, while TCP is blocked or the resolver is slow",
 		scope: largeBuffer,
 		effect: effect{
-			text:  "are up to 1 s late, plus twice the resolver's time",
+			text: "are up to 1 s late, plus twice the resolver's time; " +
+				"not tested: later if TCP is dropped and the resolver is slow too, " +
+				"because the wait for TCP then grows to two retransmission timeouts",
 			rules: []Rule{NeverWorse},
 		},
 		period: during(0, TCPBlocked, ResolverSlow),
@@ -282,7 +284,7 @@ var exceptions = []exception{
 	{
 		kind:   limit,
 		event:  "a pod forwards to a client over a link with a smaller MTU",
-		scope:  untested("UDP over IPv6, if the response exceeds that MTU"),
+		scope:  untested("UDP whose response exceeds that MTU; over IPv4, only if the MTU is below 700"),
 		effect: fail,
 		period: period{text: "while it lasts"},
 	},
