@@ -16,6 +16,8 @@ declare -A pinned=(
 	["6.12"]=6.12.117+deb13-cloud-amd64
 	["arm64"]=6.1.0-50-cloud-arm64
 )
+# The Debian suite that has each kernel.
+declare -A suites=(["5.10"]=bullseye ["6.1"]=bookworm ["6.12"]=trixie ["arm64"]=bookworm ["newest"]=sid)
 kernels=${KERNELS:-5.10 6.1 6.12}
 # As on Bottlerocket and Talos. Do not add mitigations=off, which also relaxes the eBPF verifier
 # since Linux 6.7, commit bc5bc309db45 ("bpf: Inherit system settings for CPU security mitigations").
@@ -36,14 +38,11 @@ trap 'rm -rf "$work"' EXIT
 # Use private apt sources and lists, to leave the host's unchanged.
 export APT_CONFIG=$cache/apt.conf
 mkdir -p "$cache/apt/partial"
-suites=(amd64 bullseye 'amd64,arm64' bookworm amd64 trixie)
-[[ $kernels != *newest* ]] || suites+=(amd64 sid)
-printf 'deb [arch=%s signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] http://deb.debian.org/debian %s main\n' \
-	"${suites[@]}" >"$cache/sources.list"
 cat >"$APT_CONFIG" <<-END
 	Dir::Etc::sourcelist "$cache/sources.list";
 	Dir::Etc::sourceparts "-";
 	Dir::State::Lists "$cache/apt";
+	Dir::State::status "/dev/null";
 	Dir::Cache "$cache";
 	Acquire::IndexTargets::deb::DEP-11::DefaultEnabled "false";
 	Acquire::Languages "none";
@@ -52,29 +51,51 @@ cat >"$APT_CONFIG" <<-END
 	APT::Architectures { "amd64"; "arm64"; };
 END
 
-# releases ARCH lists the kernels in Debian's archive, oldest first.
-releases() {
-	apt-get -qq --error-on=any update >&2 || return
-	apt-cache search --names-only "^linux-image-[0-9].*-cloud-$1\$" | sed 's/^linux-image-//; s/[: ].*//' | sort -V
+# read_suite SUITE ARCH makes SUITE the only source of packages, and reads its package list. With
+# several sources, a suite that Debian has removed would stop the kernels of the others too.
+read_suite() {
+	local keyring=/usr/share/keyrings/debian-archive-keyring.gpg
+	echo "deb [arch=$2 signed-by=$keyring] http://deb.debian.org/debian $1 main" >"$cache/sources.list"
+	apt-get -qq --error-on=any update >&2
 }
 
-# kernel RELEASE ARCH downloads a kernel. It caches vmlinuz, and modules.cpio with the network
+# unavailable NAME CAUSE... says why a kernel cannot be fetched and how to run the others, and exits.
+unavailable() {
+	local name=$1 other others=()
+	shift
+	echo "$0: cannot fetch the kernel $name: $*" >&2
+	for other in $kernels; do
+		[ "$other" = "$name" ] || others+=("$other")
+	done
+	[ ${#others[@]} -eq 0 ] || echo "To run the other kernels, set KERNELS=\"${others[*]}\"." >&2
+	exit 1
+}
+
+# releases NAME ARCH lists the kernels in the suite that has NAME, oldest first.
+releases() {
+	read_suite "${suites[$1]}" "$2" ||
+		unavailable "$1" "Debian's suite ${suites[$1]} cannot be read; see apt's error above." \
+			"If the suite has no Release file, Debian has removed it from its mirrors after the end of its support."
+	apt-cache search --names-only "^linux-image-[0-9].*-cloud-$2\$" | sed 's/^linux-image-//; s/[: ].*//' | sort -V | grep . ||
+		unavailable "$1" "Debian's suite ${suites[$1]} has no cloud kernel for $2."
+}
+
+# kernel NAME RELEASE downloads a kernel. It caches vmlinuz, and modules.cpio with the network
 # modules and busybox.
 kernel() {
-	local release=$1 arch=$2 dir=$cache/$1 available part
+	local name=$1 release=$2 arch=${2##*-} dir=$cache/$2 available part packages
 	[ ! -e "$dir/modules.cpio" ] || return 0
-	available=$(releases "$arch")
-	if ! grep -qxF "$release" <<<"$available"; then
-		echo "$0: Debian no longer has Linux $release. Pin one of these at the top of this script:" >&2
-		echo "$available" >&2
-		exit 1
-	fi
-	mkdir -p "$dir" "$work/$release" && cd "$work/$release"
-	apt-get -qq download "busybox-static:$arch"
+	available=$(releases "$name" "$arch")
+	grep -qxF "$release" <<<"$available" ||
+		unavailable "$name" "Debian's suite ${suites[$name]} no longer has $release." \
+			"Pin one of these at the top of this script: ${available//$'\n'/ }"
+	packages=("busybox-static:$arch")
 	for part in image binary modules base; do # split into several packages since Linux 7
-		! apt-cache show "linux-$part-$release:$arch" >/dev/null 2>&1 ||
-			apt-get -qq download "linux-$part-$release:$arch"
+		! apt-cache show "linux-$part-$release:$arch" >/dev/null 2>&1 || packages+=("linux-$part-$release:$arch")
 	done
+	mkdir -p "$dir" "$work/$release" && cd "$work/$release"
+	apt-get -qq download "${packages[@]}" ||
+		unavailable "$name" "its packages in Debian's suite ${suites[$name]} cannot be downloaded; see apt's error above."
 	for part in *.deb; do dpkg-deb -x "$part" deb; done
 	find deb -name 'vmlinuz*' -exec cp {} "$dir/vmlinuz" \;
 	mkdir -p root/{bin,sbin,lib/modules}
@@ -103,10 +124,10 @@ add_program() {
 add_packages() {
 	local dir=$cache/programs-$2 deb
 	if [ ! -e "$dir" ]; then
-		apt-get -qq --error-on=any update
+		read_suite bookworm "$2" # the paths below are those of its packages
 		mkdir -p "$work/debs/partial"
-		apt-get -qq install --download-only --no-install-recommends -t bookworm -o APT::Architecture="$2" \
-			-o Dir::State::status=/dev/null -o Dir::Cache::archives="$work/debs" nftables iproute2 util-linux
+		apt-get -qq install --download-only --no-install-recommends -o APT::Architecture="$2" \
+			-o Dir::Cache::archives="$work/debs" nftables iproute2 util-linux
 		for deb in "$work"/debs/*.deb; do dpkg-deb -x "$deb" "$work/programs"; done
 		mv "$work/programs" "$dir"
 	fi
@@ -179,20 +200,21 @@ tests() {
 	(cd "$init" && find . | busybox cpio -o -H newc) >"$init.cpio"
 }
 
+# Fetch all kernels first, so that a missing one leaves no VM running.
+for name in $kernels; do
+	[ "$name" != newest ] || pinned[newest]=$(releases newest amd64 | tail -1)
+	kernel "$name" "${pinned[$name]:?unknown kernel $name}"
+done
+
 for name in $kernels; do
 	log=$logs/linux-$name.log
-	if [ "$name" = newest ]; then
-		release=$(releases amd64 | tail -1)
-	else
-		release=${pinned[$name]:?unknown kernel $name}
-	fi
+	release=${pinned[$name]}
 	arch=${release##*-}
 	case $arch in
 	amd64) console=ttyS0 qemu=(qemu-system-x86_64 -cpu max) ;;
 	# From the Debian package qemu-system-arm. The standard pointer authentication is slow to emulate.
 	arm64) console=ttyAMA0 qemu=(qemu-system-aarch64 -M virt -cpu 'max,pauth-impdef=on') ;;
 	esac
-	kernel "$release" "$arch"
 	tests "$arch" "$@"
 	cat "$cache/$release/modules.cpio" "$work/init-$arch.cpio" >"$work/initrd-$name"
 	while [ "$(jobs -pr | wc -l)" -ge "$(nproc)" ]; do wait -n || true; done
