@@ -41,7 +41,7 @@ else
 	bin/demo $(if $(SCENARIO),-scenario $(SCENARIO))
 endif
 
-test: .cache/gotestsum ## vet and unit tests; on Linux, also a run of the daemon
+test: .cache/gotestsum ## unit tests; on Linux, also a run of the daemon
 	bash scripts/test.sh unit $(if $(LINUX),smoke)
 check: root lint check-tests ## the gate, which every change must pass
 check-tests: root test-deps test ## the gate without lint

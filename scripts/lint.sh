@@ -22,6 +22,7 @@ echo "== go vet"
 for tags in system long system,vm; do
 	go vet -tags "$tags" ./...
 done
+go vet -C deploy ./...
 
 echo "== go vet for macOS"
 for module in . deploy; do

@@ -3,7 +3,7 @@
 # The Makefile builds and installs what they need. Logs are in .cache/test.
 #
 # make check:
-#   unit         vet and the unit tests
+#   unit         the unit tests
 #   smoke        the whole daemon on loopback and, as root, on a simulated node
 #   race         the unit tests under the race detector
 #   kernel       the packages with tests that need root, such as the datapath's
@@ -25,7 +25,8 @@ cd "$(dirname "$0")/.."
 logs=$PWD/.cache/test
 gotestsum=$PWD/.cache/gotestsum
 
-# tests PACKAGES FLAG... runs go test, and logs its events for the current stage.
+# tests PACKAGES FLAG... runs go test, and logs its events for the current stage. It leaves vet to
+# "make lint", so that a check which a later Go adds does not fail "make test".
 tests() {
 	local packages=${1:?no package matches}
 	shift
@@ -43,7 +44,7 @@ packages_with() {
 # product filters out the packages that are not part of dnsguard itself.
 product() { grep -vE '/(bench|e2e)(/|$)'; }
 
-stage_unit() { tests ./... -short -vet=all; }
+stage_unit() { tests ./... -short; }
 
 stage_smoke() {
 	local packages=./e2e/demo
@@ -66,7 +67,7 @@ stage_system() {
 stage_deploy() {
 	cd deploy
 	go run ./release -arch amd64,arm64 -out "$logs/dist"
-	tests ./... -count=1 -vet=all
+	tests ./... -count=1
 }
 
 # With -p 1, no other package runs or compiles during a measurement.
