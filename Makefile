@@ -79,7 +79,7 @@ bench-node: root build ## compare with NodeLocal DNSCache and unbound, and regen
 	go run ./bench/node $(NODEFLAGS)
 bench-api: root build ## measure the load on a real API server, and regenerate docs/guide/large-clusters.md; needs an idle host
 	go run ./bench/api
-samples: root long-deps ## regenerate the sample output in README.md and the quick start on a real cluster
+samples: root long-deps ## regenerate the sample output in README.md and the quick start, with the demo and a real cluster
 	go test -C e2e/cluster -tags long -count=1 -v -timeout 40m -run TestInstall . -samples
 	go test -tags long -count=1 -v -run TestScenarios/incident ./e2e/demo -samples
 clean: ## delete bin/, dist/ and .cache/

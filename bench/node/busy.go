@@ -6,6 +6,7 @@ import (
 	"bytes"
 	"context"
 	"fmt"
+	"os"
 	"os/exec"
 	"slices"
 	"strings"
@@ -76,7 +77,7 @@ func runBusy(ctx context.Context, o options, names string) error {
 	if names != busyName {
 		return nil
 	}
-	return publish(busyReportPath, string(report))
+	return os.WriteFile(busyReportPath, report, 0o644)
 }
 
 // describeBusy returns the introduction of the report.

@@ -9,16 +9,6 @@ import (
 	"net"
 )
 
-// Texts in the table of measureConnections.
-const (
-	connectionsHeading = "first packet of a flow"
-	addedCost          = "More than without a cache (µs)"
-	whileListening     = ", while the guard listens"
-)
-
-// listeningCost is the row of that table which README.md shows.
-func listeningCost() row { return row{label: addedCost + whileListening} }
-
 // measureConnections measures what a cache adds to the first packet of a flow that is not DNS.
 // While the guard listens, the kernel builds a conntrack event for each, even if the guard's socket
 // filter then discards it.
@@ -42,7 +32,7 @@ func measureConnections(ctx context.Context, o options) (string, error) {
 		nodes = append(nodes, n.node)
 	}
 
-	columns := [][]string{{connectionsHeading}}
+	columns := [][]string{{"first packet of a flow"}}
 	for _, s := range setups {
 		columns = append(columns, []string{s.title})
 	}
@@ -52,14 +42,14 @@ func measureConnections(ctx context.Context, o options) (string, error) {
 		suffix    string
 		address   net.IP
 	}{
-		{listening: true, suffix: whileListening, address: net.IPv4(192, 0, 2, 1)},
+		{listening: true, suffix: ", while the guard listens", address: net.IPv4(192, 0, 2, 1)},
 		{listening: false, address: net.IPv4(192, 0, 2, 2)},
 	} {
 		costs, err := timeConnections(ctx, nodes, phase.address, phase.listening)
 		if err != nil {
 			return "", err
 		}
-		columns[0] = append(columns[0], "CPU (µs)"+phase.suffix, addedCost+phase.suffix)
+		columns[0] = append(columns[0], "CPU (µs)"+phase.suffix, "More than without a cache (µs)"+phase.suffix)
 		for i := range setups {
 			total := pairedMedian(costs, i, func(c, _ cost) float64 { return c.cpu })
 			added := pairedMedian(costs, i, func(c, base cost) float64 { return c.cpu - base.cpu })

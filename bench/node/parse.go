@@ -10,12 +10,12 @@ import (
 	"strings"
 )
 
-// readReports returns the tables of the reports in the repository at root, with each median as the
-// only seed. The pages are made from these, and not from a run's own figures, because a page shows
-// the results of several runs.
+// readReports returns the scenarios' tables from the reports in the repository at root, with each
+// median as the only seed. The pages are made from these, and not from a run's own figures, because
+// a page shows the results of several runs.
 func readReports(root string) (runResults, error) {
 	tables := runResults{}
-	for _, path := range []string{reportPath, typicalReportPath, busyReportPath} {
+	for _, path := range []string{reportPath, typicalReportPath} {
 		text, err := os.ReadFile(filepath.Join(root, path))
 		if err != nil {
 			return nil, err

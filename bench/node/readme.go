@@ -55,67 +55,45 @@ func renderPages(root string) (map[string]string, error) {
 func frontSections(results runResults) map[string]string {
 	return map[string]string{
 		"chart": fmt.Sprintf(`<img src=%q width="100%%" alt=%q>`, chartPath, chartSummary(results)),
-		"tuned": frontTuned(results),
 		"costs": frontCosts(results),
 	}
-}
-
-// frontTuned says why tuning NodeLocal is not enough, although the chart shows it level with
-// dnsguard in most incidents.
-func frontTuned(results runResults) string {
-	const text = "A tuned NodeLocal still takes DNS down when it hangs, and needs more CPU. " +
-		"In [the comparison](bench/results/node.md#a-mesh-node) with 100 simulated sidecars, " +
-		"cache and clients take %.0f%% of a core with dnsguard, and %.0f%% with a tuned NodeLocal."
-	mesh := results["mesh"]
-	return fmt.Sprintf(text, mesh.median(totalLoad, dnsguard), mesh.median(totalLoad, tunedNodeLocal))
 }
 
 // frontCosts renders the table of dnsguard's main gains and costs. No time in it comes from nodes
 // that ran at once. CoreDNS's CPU counts only where CoreDNS is busy: a typical node has two nearly
 // idle pods to itself, which spend more on a query than a cluster's shared pods would.
 func frontCosts(results runResults) string {
-	sum := func(scenario string, rows ...row) func(variant) float64 {
-		return func(v variant) (total float64) {
-			for _, r := range rows {
-				total += results[scenario].median(r, v)
-			}
-			return total
-		}
-	}
-	saturated := func(v variant) float64 {
-		if v == nodeLocal {
-			v = generousNodeLocal
-		}
-		return results["saturated"].median(p90, v)
-	}
-	perPacket := func(v variant) float64 { return results["idle"].median(podPacket, v) / 1000 }
-	perFlow := func(v variant) float64 { return results[connectionsHeading].median(listeningCost(), v) }
-	perByte := func(v variant) float64 { return 100 * max(0, 1/results["idle"].median(throughput, v)-1) }
-
 	var b strings.Builder
 	fmt.Fprintf(&b, "| Lower is better | %v | %v | %v |\n|---|---:|---:|---:|", noCache, nodeLocal, dnsguard)
-	line := func(label string, digits int, value func(variant) float64) {
+	line := func(label string, digits int, scenario string, rows ...row) {
 		fmt.Fprintf(&b, "\n| %s |", label)
 		for _, v := range []variant{noCache, nodeLocal, dnsguard} {
-			fmt.Fprintf(&b, " %s |", withCommas(value(v), digits))
+			var sum float64
+			for _, r := range rows {
+				sum += results[scenario].median(r, v)
+			}
+			fmt.Fprintf(&b, " %s |", withCommas(sum, digits))
 		}
 	}
-	line("Queries leaving a typical node, per 1,000 lookups", 0, sum(typicalName, upstream))
-	line("The same on a quiet node", 0, sum("quiet", upstream))
-	line("Median lookup, typical node (ms)", 1, sum(typicalName, p50))
-	line("Median lookup, uncached external name (ms)", 1, sum("few-misses", p50))
-	line("p90 lookup if the cache's core is saturated; both request 100m (ms)", 1, saturated)
-	line("A typical node's CPU per lookup, without CoreDNS (µs)", 0, sum(typicalName, totalCPU))
-	line("CPU of cache and CoreDNS per uncached external name, under load (µs)", 0, sum("misses", cacheCPU, coreDNSCPU))
-	line("Extra CPU per non-DNS packet (µs)", 1, perPacket)
-	line("Extra CPU per new connection, [mostly after DNS changes or faults]"+
-		"(docs/reference/guard.md#resting) (µs)", 1, perFlow)
-	line("Increase in CPU for bulk TCP within a node (%)", 0, perByte)
-	line("Unreclaimable memory (MiB)", 0, sum(typicalName, memory))
+	line("Queries that leave a typical node, per 1,000 lookups", 0, typicalName, upstream)
+	line("Median lookup time on a typical node (ms)", 1, typicalName, p50)
+	line("CPU per lookup on a typical node, not counting CoreDNS's own (µs)", 0, typicalName, totalCPU)
+	line("Median lookup time for an uncached external name (ms)", 1, "few-misses", p50)
+	line("CPU of cache and CoreDNS per uncached external name (µs)", 0, "misses", cacheCPU, coreDNSCPU)
+	line("The cache's unreclaimable memory (MiB)", 0, typicalName, memory)
 
-	tuned := results["ttl30"].median(upstream, tunedNodeLocal)
-	fmt.Fprintf(&b, "\n\nTuning lowers NodeLocal's first figure to %s.", withCommas(tuned, 0))
+	const rest = "\n\nTuning lowers NodeLocal's queries to %s.\n" +
+		"dnsguard needs more CPU than both alternatives for non-DNS packets and new connections. " +
+		"Bulk TCP within a node costs %.0f%% more CPU than with no cache."
+	tunedQueries := results["ttl30"].median(upstream, tunedNodeLocal)
+	fmt.Fprintf(&b, rest, withCommas(tunedQueries, 0), bulkTCPCost(results, dnsguard))
 	return b.String()
+}
+
+// bulkTCPCost returns the percentage by which a variant raises the CPU time of bulk TCP between
+// pods on one node.
+func bulkTCPCost(results runResults, v variant) float64 {
+	return 100 * (1/results["idle"].median(throughput, v) - 1)
 }
 
 // costSections returns the marked sections of bench/README.md.
@@ -123,6 +101,8 @@ func costSections(results runResults) map[string]string {
 	lowest := slices.Min[[]float64]
 	highest := slices.Max[[]float64]
 	return map[string]string{
+		"bulk": fmt.Sprintf("Bulk TCP within a node needs %.0f%% more CPU with dnsguard than with no cache, "+
+			"and %.0f%% more with NodeLocal.", bulkTCPCost(results, dnsguard), bulkTCPCost(results, nodeLocal)),
 		"mesh": readmeTable(results, "100 sidecars, 1,000 lookups a second", []figure{
 			{
 				label:    "CPU of cache and clients (% of a core)",

@@ -71,21 +71,14 @@ func TestSections(t *testing.T) {
 		name, f := parseTable(text)
 		parsed[name] = f
 	}
-	_, parsed[connectionsHeading] = parseTable(strings.TrimSpace(markdownTable([][]string{
-		{connectionsHeading, listeningCost().label},
-		{"no cache", "0.0"},
-		{"no cache again (A/A)", "0.1"},
-		{"NodeLocal", "0.3"},
-		{"dnsguard", "5.2"},
-	})))
 
-	got := frontSections(parsed)["costs"] + costSections(parsed)["costs"]
+	got := frontSections(parsed)["costs"] + costSections(parsed)["costs"] + costSections(parsed)["bulk"]
 	for _, want := range []string{
-		"| A typical node's CPU per lookup, without CoreDNS (µs) | 0 | 1 | 3 |\n",
-		"| CPU of cache and CoreDNS per uncached external name, under load (µs) | 10 | 11 | 13 |\n",
-		"#resting) (µs) | 0.0 | 0.3 | 5.2 |\n",
-		"| Increase in CPU for bulk TCP within a node (%) | 0 | 1 | 3 |\n",
-		"| Unreclaimable memory (MiB) | 0 | 1 | 3 |\n",
+		"| CPU per lookup on a typical node, not counting CoreDNS's own (µs) | 0 | 1 | 3 |\n",
+		"| CPU of cache and CoreDNS per uncached external name (µs) | 10 | 11 | 13 |\n",
+		"| The cache's unreclaimable memory (MiB) | 0 | 1 | 3 |\n",
+		"costs 3% more CPU than with no cache",
+		"3% more CPU with dnsguard than with no cache, and 1% more with NodeLocal",
 		"| Conntrack entries held | 2,000 | 1,600 | 1,200 | **800** |\n",
 		"| Cache hits per second, one client | | 1,000 | 2,000 | **3,000** |\n",
 		"| Unreclaimable memory (MiB) | | **1** | 2 | 3 |\n",

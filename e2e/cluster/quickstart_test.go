@@ -4,7 +4,6 @@ package cluster
 
 import (
 	"bytes"
-	"context"
 	"flag"
 	"fmt"
 	"os"
@@ -19,8 +18,7 @@ import (
 	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
-var samples = flag.Bool("samples", false,
-	"make TestInstall rewrite the sample output in README.md and docs/start/quickstart.md")
+var samples = flag.Bool("samples", false, "make TestInstall rewrite the sample output in docs/start/quickstart.md")
 
 // quickStart runs the steps of scripts/quickstart.sh that do not call kind.
 type quickStart struct {
@@ -83,7 +81,7 @@ func (q *quickStart) build() {
 	}
 }
 
-// writeSamples checks that the documents have a section for each sample. With -samples it
+// writeSamples checks that the quick start has a section for each sample. With -samples it
 // rewrites them.
 func (q *quickStart) writeSamples() {
 	q.w.t.Helper()
@@ -102,27 +100,6 @@ func (q *quickStart) writeSamples() {
 		out = progress.ReplaceAllString(strings.ReplaceAll(out, q.root+"/", ""), "")
 		testenv.Sample(q.w.t, "../../docs/start/quickstart.md", step, out, *samples)
 	}
-	var top string
-	if *samples {
-		top = q.topAfterOutage()
-	}
-	testenv.Sample(q.w.t, "../../README.md", "top", top, *samples)
-}
-
-// topAfterOutage returns a transcript of top that shows only the sample workload, and the outage.
-func (q *quickStart) topAfterOutage() string {
-	q.w.t.Helper()
-	const command = "kubectl dnsguard top --all"
-	want := regexp.MustCompile(`^WORKLOAD .*\n(shop/.*\n){3}$`)
-	var out string
-	q.w.await("the other workloads to leave top's window", func(ctx context.Context) (err error) {
-		out, err = q.w.Shell(ctx, ".", command)
-		if err == nil && !want.MatchString(out) {
-			err = fmt.Errorf("top printed:\n%s", out)
-		}
-		return err
-	})
-	return "$ " + command + "\n" + out
 }
 
 // exportGoCaches returns a shell command that lets Go find its caches in Shell, which has

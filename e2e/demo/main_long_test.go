@@ -12,7 +12,7 @@ import (
 	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
-var samples = flag.Bool("samples", false, "make TestScenarios rewrite the summary in the quick start")
+var samples = flag.Bool("samples", false, "make TestScenarios rewrite the summary in README.md and the quick start")
 
 // TestScenarios runs the demo as a user does. A scenario returns an error unless its measurements
 // support its claims.
@@ -37,14 +37,29 @@ func TestScenarios(t *testing.T) {
 				t.Errorf("output does not match %q", tt.want)
 			}
 			if tt.scenario == "incident" {
-				_, summary, ok := strings.Cut(out.String(), "\nSummary\n")
-				if !ok {
-					t.Fatal("output has no summary")
-				}
-				testenv.Sample(t, "../../docs/start/quickstart.md", "demo", "$ make demo\n...\n"+summary, *samples)
+				writeSamples(t, out.String())
 			}
 		})
 	}
+}
+
+// writeSamples checks that the documents have a section for the incident's summary. With -samples
+// it rewrites them.
+func writeSamples(t *testing.T, output string) {
+	t.Helper()
+	_, summary, ok := strings.Cut(output, "\nSummary\n")
+	if !ok {
+		t.Fatal("output has no summary")
+	}
+	testenv.Sample(t, "../../docs/start/quickstart.md", "demo", "$ make demo\n...\n"+summary, *samples)
+
+	// README.md shows the column titles and the outage, which the demo simulates on any host.
+	excerpt := regexp.MustCompile(`(?m)^( +without dnsguard .*\n)(?:.*\n)*(All CoreDNS pods are down\n.*\n)`)
+	m := excerpt.FindStringSubmatch(summary)
+	if m == nil {
+		t.Fatal("the summary lacks the lines that README.md shows")
+	}
+	testenv.Sample(t, "../../README.md", "demo", m[1]+"...\n"+m[2], *samples)
 }
 
 func TestWithoutRoot(t *testing.T) {
