@@ -36,6 +36,7 @@ work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 
 # Use private apt sources and lists, to leave the host's unchanged.
+# Ignore the host's packages too: apt would prefer an installed busybox to an older suite's.
 export APT_CONFIG=$cache/apt.conf
 mkdir -p "$cache/apt/partial"
 cat >"$APT_CONFIG" <<-END
