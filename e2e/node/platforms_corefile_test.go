@@ -8,12 +8,14 @@ import (
 	"errors"
 	"io/fs"
 	"maps"
+	"net/netip"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/miekg/dns"
 
@@ -159,6 +161,39 @@ func TestEveryCoreDNSOptionIsClassified(t *testing.T) {
 			must(t, err)
 			if why := c.ServiceOnly(nil).All; strings.Contains(why, "unknown option") {
 				t.Errorf("%s: classify it in internal/corefile/serviceonly.go", why)
+			}
+		}
+	}
+}
+
+// TestWhatCoreDNSCaches checks the table of TestCaches in internal/corefile. A response is from
+// CoreDNS's cache if its TTL has decreased.
+func TestWhatCoreDNSCaches(t *testing.T) {
+	t.Parallel()
+	const kubernetes = "kubernetes cluster.local"
+	table := readSource(t, os.DirFS(root), "internal/corefile/testdata/caches")
+	table = strings.ReplaceAll(table, kubernetes, kubernetes+" {\nttl 300\n}")
+	n := newCoreDNSNodeWithoutPods(t, ". {\n"+kubernetes+"\n}")
+	pod := n.addCoreDNS("dns")
+	server := netip.AddrPortFrom(pod.IP4, 53)
+	ttls := func() map[string]uint32 {
+		_, success := n.resolveA(server, serviceName("cart"))
+		_, denial := n.resolveA(server, serviceName("missing"))
+		return map[string]uint32{"success": success, "denial": denial}
+	}
+	for text := range strings.SplitSeq(table, "\n\n") {
+		must(t, pod.CoreDNS.Reload(t.Context(), text))
+		await(t, "CoreDNS to sync", func() bool {
+			got, _ := n.resolveA(server, serviceName("absent"))
+			return got == "NXDOMAIN"
+		})
+
+		want, _, _ := strings.Cut(text, "\n")
+		first := ttls()
+		time.Sleep(1100 * time.Millisecond)
+		for kind, ttl := range ttls() {
+			if cached := ttl < first[kind]; cached != strings.Contains(want, kind) {
+				t.Errorf("%s: TTL %d, and then %d, with:\n%s", kind, first[kind], ttl, text)
 			}
 		}
 	}

@@ -212,6 +212,14 @@ func (c Corefile) onKubernetesPort() Corefile {
 	return c
 }
 
+// onOtherPorts returns the server blocks that onKubernetesPort leaves out.
+func (c Corefile) onOtherPorts() Corefile {
+	served := c.onKubernetesPort()
+	return slices.DeleteFunc(slices.Clone(c), func(block Directive) bool {
+		return slices.ContainsFunc(served, func(other Directive) bool { return other.Pos == block.Pos })
+	})
+}
+
 // kubernetesZones returns the zones in which a server block's kubernetes plugin serves Services.
 func (d Directive) kubernetesZones(domain string) []string {
 	plugin, ok := d.Find("kubernetes")

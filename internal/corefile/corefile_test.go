@@ -24,11 +24,7 @@ func check(files Files) string {
 
 func TestDistributionDefaults(t *testing.T) {
 	for _, name := range []string{"kubeadm", "eks", "aks", "k3s", "rke2", "kubespray", "openshift"} {
-		text, err := os.ReadFile(filepath.Join("testdata", name))
-		if err != nil {
-			t.Fatal(err)
-		}
-		if got := check(Files{"Corefile": string(text)}); got != "" {
+		if got := check(Files{"Corefile": readTestdata(t, name)}); got != "" {
 			t.Errorf("%s: %s", name, got)
 		}
 	}
@@ -201,6 +197,7 @@ func FuzzParse(f *testing.F) {
 		if err == nil {
 			c.Rotation()
 			c.ClusterZones("cluster.local")
+			c.Uncached("cluster.local")
 			err = c.CheckCacheable()
 		}
 		if err != nil && !strings.HasPrefix(err.Error(), "Corefile:") {

@@ -4,7 +4,7 @@
 //	ReadDir or a ConfigMap --> Files --> Parse --> Corefile --> CheckCacheable, Rotation, ClusterZones,
 //	                                                            AlwaysForwarded, AAAARules,
 //	                                                            Dependencies, NotForwarded,
-//	                                                            ServiceOnly
+//	                                                            ServiceOnly, Uncached
 //
 // A shared cache is correct only if CoreDNS gives every client the same answer.
 // [Corefile.CheckCacheable] uses an allowlist for this, so an unknown plugin or an unreadable

@@ -21,11 +21,8 @@ func (c Corefile) AlwaysForwarded(files Files, domain string) Names {
 	}
 	// The DNS Service may lead to another port, whose block passes only some names on to the
 	// plugin.
-	served := c.onKubernetesPort()
-	for _, block := range c {
-		if !slices.ContainsFunc(served, func(other Directive) bool { return other.Pos == block.Pos }) {
-			w.otherPort(block)
-		}
+	for _, block := range c.onOtherPorts() {
+		w.otherPort(block)
 	}
 	for _, part := range c.clusterParts(domain) {
 		w.clusterPart(part)

@@ -1,8 +1,6 @@
 package corefile
 
 import (
-	"os"
-	"path/filepath"
 	"reflect"
 	"strings"
 	"testing"
@@ -24,11 +22,7 @@ func distributions(t *testing.T) map[string]Corefile {
 	t.Helper()
 	all := map[string]Corefile{}
 	for _, name := range []string{"kubeadm", "eks", "aks", "k3s", "rke2", "kops", "kubespray", "openshift"} {
-		text, err := os.ReadFile(filepath.Join("testdata", name))
-		if err != nil {
-			t.Fatal(err)
-		}
-		all[name] = mustParse(t, string(text))
+		all[name] = mustParse(t, readTestdata(t, name))
 	}
 	return all
 }

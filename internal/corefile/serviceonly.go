@@ -126,16 +126,6 @@ func (w *walker) cache(p Directive) {
 	}
 }
 
-// CacheArgs splits the arguments of "cache [TTL] [ZONES...]". ttl is in seconds, or empty.
-func CacheArgs(p Directive) (ttl string, zones []string) {
-	args := p.Args()
-	notDigit := func(r rune) bool { return r < '0' || r > '9' }
-	if len(args) > 0 && !strings.ContainsFunc(args[0], notDigit) {
-		return args[0], args[1:]
-	}
-	return "", args
-}
-
 // forwardsByDefault reports whether p is "forward . ...".
 func forwardsByDefault(p Directive) bool {
 	return p.Name() == "forward" && len(p.Args()) > 0 && slices.Equal(zoneArgs(p.Args()[:1]), []string{"."})
