@@ -14,6 +14,7 @@
 //	TestCheckNode  scripts/check-node.sh passes, fails and cleans up when it should
 //	TestIncident   c-ares clients with one UDP socket, while their CoreDNS pod hangs
 //	TestFlap       a bypassed pod, while a CoreDNS pod that answers keeps turning unready
+//	TestHeadless   clients of a headless Service, while its only pod is replaced
 //	TestInstall    the quick start, the install guide and the plugin; see "make samples"
 //	TestLosses     queries lost while components fail or restart
 //	TestPolicies   NetworkPolicies have the same effect on both nodes

@@ -395,6 +395,7 @@ func (d *daemon) awaitKernelHit(query func()) {
 	before := hits()
 	await(d.t, "a kernel hit", func() bool {
 		query()
+		query() // a headless Service's answer can expire while the metrics are read
 		return hits() > before
 	})
 }

@@ -18,6 +18,8 @@ const (
 	// maxLag is how long dnsguard may return an old answer. It only rules out waiting for a TTL of
 	// 30 s.
 	maxLag = 10 * time.Second
+	// maxHeadlessLag is maxLag for a headless Service that CoreDNS does not cache.
+	maxHeadlessLag = maxLag
 	// extraQueries is added to limits on upstream queries, for retransmissions and early
 	// reinjection.
 	extraQueries = 3

@@ -239,16 +239,25 @@ func (d *daemon) checkRevocation(f family) {
 
 // lag polls name until it resolves to want, and returns when the last query with another result was
 // sent.
-func (n *node) lag(name, want string) (lag time.Duration) {
+func (n *node) lag(name, want string) time.Duration {
+	n.t.Helper()
+	return n.lagUntil(name+" = "+want, func() bool {
+		got, _ := n.resolveA(clusterIP4, name)
+		return got == want
+	})
+}
+
+// lagUntil polls ok until it is true, and returns when the last call that was false began.
+func (n *node) lagUntil(what string, ok func() bool) (lag time.Duration) {
 	n.t.Helper()
 	start := time.Now()
-	awaitWithin(n.t, time.Minute, name+" = "+want, func() bool {
-		sent := time.Since(start)
-		got, _ := n.resolveA(clusterIP4, name)
-		if got != want {
-			lag = sent
+	awaitWithin(n.t, time.Minute, what, func() bool {
+		began := time.Since(start)
+		if ok() {
+			return true
 		}
-		return got == want
+		lag = began
+		return false
 	})
 	return lag
 }

@@ -12,6 +12,7 @@ const (
 	heartbeatTimeout = time.Second     // the daemon's default
 	clientTimeout    = 5 * time.Second // libc's default
 	maxLag           = 3 * time.Second // the guaranteed 2 s, and 1 s for CoreDNS's answer
+	maxHeadlessLag   = time.Second / 5 // the lifetime of 100 ms, and as much for CoreDNS's answer
 	extraQueries     = 0
 	parallelTests    = 4 // more would disturb each other on two CPUs
 )

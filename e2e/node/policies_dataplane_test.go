@@ -52,7 +52,6 @@ func TestDataplanePolicies(t *testing.T) {
 		if guarded {
 			n.awaitServedFromCache(n.pod)
 		}
-		must(t, n.query(n.pod.Namespace, "udp", clusterIP4, serviceName("web")))
 
 		var pods sync.WaitGroup
 		for name, pod := range proxied {
@@ -63,6 +62,10 @@ func TestDataplanePolicies(t *testing.T) {
 				}
 				if connects(pod, web, time.Second) {
 					t.Errorf("%s connects to web without having resolved it", name)
+				}
+				// The Service is headless, so it stays cached for only 100 ms.
+				if err := n.query(n.pod.Namespace, "udp", clusterIP4, serviceName("web")); err != nil {
+					t.Error(err)
 				}
 				if got := n.getaddrinfo(testbed.Glibc, pod.Namespace, clusterIP4, "web"); got != web.Addr().String() {
 					t.Errorf("%s: web = %s", name, got)

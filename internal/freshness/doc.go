@@ -8,9 +8,10 @@
 //
 // Each response is compared with the watch. One that matches stays valid until the watch reports a
 // change, and is kept for 30 s even if its TTL is 5 s. One that differs, or depends on objects that
-// are not watched, is refreshed after 2 s. evidence.go has these rules, and
-// docs/design/freshness.md the rationale. When the watch is lost, the caller must expire the names
-// for which [Tracker.Contains] is true.
+// are not watched, is refreshed after 2 s. A headless Service's names are refreshed after 100 ms if
+// CoreDNS does not cache them. evidence.go has these rules, and docs/design/freshness.md the
+// rationale. When the watch is lost, the caller must expire the names for which [Tracker.Contains]
+// is true.
 //
 // The watch also suggests NXDOMAIN cuts, and supplies stale answers (derive.go), but not for the
 // names that the [Rules] list as always forwarded. Since it may be stalled, its answers only

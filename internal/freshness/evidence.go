@@ -17,6 +17,10 @@ import (
 const (
 	// ShortLifetime applies to responses that can change without an event on the Service watch.
 	ShortLifetime = 2 * time.Second
+	// burstLifetime replaces ShortLifetime for a headless Service that CoreDNS does not cache. A
+	// client that got the address of a deleted pod would wait for its whole connect timeout. This
+	// only absorbs bursts, and limits a question to 10 upstream queries a second.
+	burstLifetime = 100 * time.Millisecond
 	// confirmedLifetime is the limit for changes that the watch does not report, such as a rewrite
 	// rule's. It is the TTL of kubeadm's Corefile.
 	confirmedLifetime = 30 * time.Second
@@ -25,6 +29,9 @@ const (
 	// left. Clients get that TTL for as long as we keep the response, and so query more often. Such
 	// a response is kept for 6 s instead of 30.
 	maxExtension = 6
+	// maxChain ends a loop of ExternalName Services. It is the number of names in the longest chain
+	// that CoreDNS 1.15 resolves within a zone; see maxCnameChainLength in plugin/backend_lookup.go.
+	maxChain = 12
 )
 
 // evidence is what the watch says about the part of a response that concerns one name.
@@ -47,13 +54,37 @@ func (t *Tracker) Lifetime(chain [][]byte, m *dns.Msg, ttl time.Duration) (lifet
 		}
 		last = t.judge(name, target, m)
 		if last == volatile {
-			return min(ttl, ShortLifetime), ttl > ShortLifetime
+			limit := t.volatileLifetime(chain[0])
+			return min(ttl, limit), ttl > limit
 		}
 	}
 	if last == confirmed && len(chain) == 1 {
 		return max(ttl, min(maxExtension*ttl, confirmedLifetime)), true
 	}
 	return ttl, false
+}
+
+// volatileLifetime returns the lifetime of the volatile responses for a queried name.
+//
+// It must not depend on the response. If NXDOMAIN were kept for longer than addresses, a moment
+// without a ready pod would fail lookups for all that time. ExternalName Services are therefore
+// followed in the watch, because CoreDNS omits the CNAME while its target has no address.
+func (t *Tracker) volatileLifetime(name []byte) time.Duration {
+	if uncached, _ := t.rules.Load().Uncached.Match(name); !uncached {
+		return ShortLifetime
+	}
+	for range maxChain {
+		n := t.parse(name)
+		s, _ := t.serviceOf(n)
+		if s.Type == kube.ServiceHeadless {
+			return burstLifetime
+		}
+		if s.Type != kube.ServiceExternalName || n.Place != search.ServiceName {
+			break
+		}
+		name = wireName(s.ExternalName)
+	}
+	return ShortLifetime
 }
 
 // judge compares the watch with what m says about name: a CNAME to target or, if that is nil, its

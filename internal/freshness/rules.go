@@ -24,6 +24,8 @@ type Rules struct {
 	Rerouted dnswire.Zones[bool]
 	// Dependencies says which of the plugin's answers depend on more than the Services.
 	Dependencies corefile.Dependencies
+	// Uncached is true for the cluster's names whose successful responses CoreDNS does not cache.
+	Uncached dnswire.Zones[bool]
 	// Strict keeps an outage from extending the stale answers that hold pods' addresses.
 	Strict bool
 }

@@ -16,7 +16,7 @@ import (
 	"github.com/dnsguard/dnsguard/resolver/cache"
 )
 
-// fakeWatch is the state of a watch with the Services cart, db and ext in the namespace shop.
+// fakeWatch is the state of a watch with a few Services in the namespace shop.
 type fakeWatch string
 
 const (
@@ -37,6 +37,11 @@ func (w fakeWatch) Service(name kube.Name) (kube.Service, bool) {
 		"shop/cart": {Type: kube.ServiceClusterIP, ClusterIPs: []netip.Addr{netip.MustParseAddr("10.96.7.5")}},
 		"shop/db":   {Type: kube.ServiceHeadless},
 		"shop/ext":  {Type: kube.ServiceExternalName, ExternalName: "api.example"},
+
+		"shop/to-db":    {Type: kube.ServiceExternalName, ExternalName: "db.shop.svc.cluster.local"},
+		"shop/to-pod":   {Type: kube.ServiceExternalName, ExternalName: "db-0.db.shop.svc.prod.example."},
+		"shop/to-alias": {Type: kube.ServiceExternalName, ExternalName: "to-db.shop.svc.cluster.local"},
+		"shop/loop":     {Type: kube.ServiceExternalName, ExternalName: "loop.shop.svc.cluster.local"},
 	}[name.String()]
 	if w == unsynced {
 		s = kube.Service{}
@@ -66,6 +71,29 @@ var zones = Zones{
 
 var rules = Rules{Zones: zones}
 
+// parseResponse returns the arguments of Lifetime. name is under cluster.local, unless it ends in a
+// dot. response is NXDOMAIN, or records without TTL, where @ is the name.
+func parseResponse(name string, qtype uint16, response string) (m *dns.Msg, chain [][]byte) {
+	if !dns.IsFqdn(name) {
+		name += ".cluster.local."
+	}
+	m = new(dns.Msg).SetQuestion(name, qtype)
+	chain = [][]byte{wire(name)}
+	for record := range strings.SplitSeq(strings.ReplaceAll(response, "@", name), "; ") {
+		switch record {
+		case "":
+		case "NXDOMAIN":
+			m.Rcode = dns.RcodeNameError
+		default:
+			m.Answer = append(m.Answer, must(dns.NewRR(record)))
+			if cname, ok := m.Answer[len(m.Answer)-1].(*dns.CNAME); ok {
+				chain = append(chain, wire(cname.Target))
+			}
+		}
+	}
+	return m, chain
+}
+
 func TestLifetime(t *testing.T) {
 	const (
 		ttl, short, held = 5, 2, 30
@@ -74,9 +102,9 @@ func TestLifetime(t *testing.T) {
 	)
 	for _, tt := range []struct {
 		watch    fakeWatch
-		name     string // under cluster.local, unless it ends in a dot
+		name     string
 		qtype    uint16
-		response string // NXDOMAIN, or records without TTL, where @ is the name
+		response string
 		want     time.Duration
 	}{
 		{current, "cart.shop.svc", a, "@ A 10.96.7.5", held},
@@ -123,29 +151,72 @@ func TestLifetime(t *testing.T) {
 		{current, "missing.shop.svc.other.example.", a, "NXDOMAIN", ttl},
 		{failing, "api.example.com", a, "NXDOMAIN", ttl},
 	} {
-		name := tt.name
-		if !dns.IsFqdn(name) {
-			name += ".cluster.local."
-		}
-		m, chain := new(dns.Msg).SetQuestion(name, tt.qtype), [][]byte{wire(name)}
-		for record := range strings.SplitSeq(strings.ReplaceAll(tt.response, "@", name), "; ") {
-			switch record {
-			case "":
-			case "NXDOMAIN":
-				m.Rcode = dns.RcodeNameError
-			default:
-				m.Answer = append(m.Answer, must(dns.NewRR(record)))
-				if cname, ok := m.Answer[len(m.Answer)-1].(*dns.CNAME); ok {
-					chain = append(chain, wire(cname.Target))
-				}
-			}
-		}
+		m, chain := parseResponse(tt.name, tt.qtype, tt.response)
 		if got, replaced := New(tt.watch, rules).Lifetime(chain, m, ttl*time.Second); got != tt.want*time.Second || replaced != (tt.want != ttl) {
 			t.Errorf("%q %s: %q, watch %s: got %v, %v; want %d s", tt.name, dns.TypeToString[tt.qtype], tt.response, tt.watch, got, replaced, tt.want)
 		}
 	}
 	if got := New(current, rules).ExternalName(wire(ext)); string(got) != string(wire("api.example")) {
 		t.Errorf("ExternalName = %q", got)
+	}
+}
+
+// CoreDNS caches prod.example, but not cluster.local.
+func TestHeadlessLifetime(t *testing.T) {
+	const (
+		a, aaaa = dns.TypeA, dns.TypeAAAA
+		db      = "db.shop.svc.cluster.local."
+		viaDB   = "@ CNAME " + db + "; " + db + " A 10.244.0.7"
+	)
+	uncached := Rules{Zones: zones, Uncached: dnswire.Zones[bool]{string(wire("cluster.local")): true}}
+	for _, tt := range []struct {
+		watch     fakeWatch
+		name      string
+		qtype     uint16
+		response  string
+		wantBurst bool // otherwise CoreDNS's cache must make no difference
+	}{
+		{current, "db.shop.svc", a, "@ A 10.244.0.7", true},
+		{current, "db.shop.svc", a, "NXDOMAIN", true},
+		{current, "db.shop.svc", aaaa, "", true},
+		{current, "db-0.db.shop.svc", a, "@ A 10.244.0.7", true},
+		{current, "db-0.db.shop.svc", a, "NXDOMAIN", true},
+		{current, "_sql._tcp.db.shop.svc", dns.TypeSRV, "@ SRV 0 0 5432 db-0." + db, true},
+		{failing, "db.shop.svc", a, "@ A 10.244.0.7", true},
+
+		// Without a ready pod, CoreDNS omits the CNAME.
+		{current, "to-db.shop.svc", a, viaDB, true},
+		{current, "to-db.shop.svc", a, "", true},
+		{current, "to-pod.shop.svc", a, "", true},
+		{current, "to-alias.shop.svc", a, "", true},
+
+		// CoreDNS caches the queried name.
+		{current, "db.shop.svc.prod.example.", a, "@ A 10.244.0.7", false},
+		{current, "to-db.shop.svc.prod.example.", a, viaDB, false},
+		{current, "www.example.", a, viaDB, false},
+
+		// No known headless Service.
+		{unsynced, "db.shop.svc", a, "@ A 10.244.0.7", false},
+		{current, "missing.shop.svc", a, "@ A 10.244.0.7", false},
+		{current, "missing.shop.svc", a, "NXDOMAIN", false},
+		{current, "cart.shop.svc", a, "@ A 10.96.7.5", false},
+		{failing, "cart.shop.svc", a, "@ A 10.96.7.5", false},
+		{current, "cart-0.cart.shop.svc", a, "@ A 10.244.0.7", false},
+		{current, "ext.shop.svc", a, "", false},
+		{current, "loop.shop.svc", a, "", false},
+		{current, "db-0.to-db.shop.svc", a, "NXDOMAIN", false},
+	} {
+		m, chain := parseResponse(tt.name, tt.qtype, tt.response)
+		for _, ttl := range []time.Duration{time.Second, 30 * time.Second} {
+			want, wantReplaced := New(tt.watch, rules).Lifetime(chain, m, ttl)
+			if tt.wantBurst {
+				want = 100 * time.Millisecond
+				wantReplaced = true // clients get CoreDNS's TTL
+			}
+			if got, replaced := New(tt.watch, uncached).Lifetime(chain, m, ttl); got != want || replaced != wantReplaced {
+				t.Errorf("%+v, TTL %v: got %v, %v; want %v, %v", tt, ttl, got, replaced, want, wantReplaced)
+			}
+		}
 	}
 }
 

@@ -50,6 +50,7 @@ type coreDNS struct {
 	alwaysForwarded corefile.Names
 	aaaa            corefile.AAAARules
 	dependencies    corefile.Dependencies
+	uncached        dnswire.Zones[bool] // see [corefile.Corefile.Uncached]
 }
 
 // corefiles is the result of reading CoreDNS's mounted files.
@@ -96,6 +97,7 @@ func (f corefiles) analyze(cfg *config.Config) coreDNS {
 		alwaysForwarded: c.AlwaysForwarded(files, clusterDomain),
 		aaaa:            c.AAAARules(clusterDomain),
 		dependencies:    c.Dependencies(clusterDomain),
+		uncached:        c.Uncached(clusterDomain),
 	}
 	result.targets, result.sequential = c.DefaultForward()
 	if uncacheable != nil {
@@ -205,6 +207,7 @@ func (c coreDNS) freshnessRules(cfg *config.Config) freshness.Rules {
 		NotForwarded:    c.notForwarded,
 		AAAA:            c.aaaa,
 		Dependencies:    c.dependencies,
+		Uncached:        c.uncached,
 		Rerouted:        dnswire.Zones[bool]{},
 		Strict:          cfg.Intercept.Access.Strict,
 	}

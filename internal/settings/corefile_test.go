@@ -150,6 +150,20 @@ func TestVanishedCorefile(t *testing.T) {
 	}
 }
 
+func TestUncachedNames(t *testing.T) {
+	for corefile, want := range map[string]bool{
+		". {\nkubernetes cluster.local\n}":                 true,
+		". {\nkubernetes cluster.local\ncache 30\n}":       false,
+		". {\nkubernetes cluster.local\nimport missing\n}": false,
+		"": false,
+	} {
+		rules := withCorefile(t, corefile).freshnessRules(config.Default())
+		if got, _ := rules.Uncached.Match([]byte("\x03svc\x07cluster\x05local\x00")); got != want {
+			t.Errorf("%q: got %v, want %v", corefile, got, want)
+		}
+	}
+}
+
 func TestSyncCheckName(t *testing.T) {
 	const absent, own = "dnsguard-sync-check", "kube-dns"
 	for corefile, label := range map[string]string{
