@@ -111,7 +111,11 @@ func writeSteps(out io.Writer, x *inspect.Explanation) {
 			} else if state.Cached {
 				source = "cached"
 			}
-			fmt.Fprintf(w, "%s %s (%s, %d s)\t", state.Type, state.State, source, state.TTL)
+			freshFor := fmt.Sprint(state.TTL, " s")
+			if state.TTL == 0 && !state.Stale {
+				freshFor = "<1 s" // TTL is rounded down, and a headless Service may get 100 ms
+			}
+			fmt.Fprintf(w, "%s %s (%s, %s)\t", state.Type, state.State, source, freshFor)
 		}
 		fmt.Fprint(w, s.Step)
 		if s.Cut != "" {

@@ -24,6 +24,10 @@ func TestExplanationText(t *testing.T) {
 			resolver.Explanation{Source: "none", Steps: []resolver.ExplainedStep{{Step: "not found", Cut: "com.cluster.local."}}},
 			[]string{"not found: below the NXDOMAIN cut com.cluster.local.\n"},
 		},
+		"lifetimes": {
+			resolver.Explanation{Steps: []resolver.ExplainedStep{{States: []resolver.ExplainedState{{TTL: 29}, {Cached: true}, {Stale: true}}}}},
+			[]string{"(forwarded, 29 s)", "(cached, <1 s)", "(stale, 0 s)"},
+		},
 		"an error": {resolver.Explanation{Source: "none", Error: "22 why"}, []string{"extended error 22 why"}},
 	} {
 		t.Run(name, func(t *testing.T) {
