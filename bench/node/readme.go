@@ -79,7 +79,7 @@ func frontCosts(results runResults) string {
 	line("Median lookup time on a typical node (ms)", 1, typicalName, p50)
 	line("CPU per lookup on a typical node, not counting CoreDNS's own (µs)", 0, typicalName, totalCPU)
 	line("Median lookup time for an uncached external name (ms)", 1, "few-misses", p50)
-	line("CPU of cache and CoreDNS per uncached external name (µs)", 0, "misses", cacheCPU, coreDNSCPU)
+	line("CPU of cache and CoreDNS per uncached external name, under load (µs)", 0, "misses", cacheCPU, coreDNSCPU)
 	line("The cache's unreclaimable memory (MiB)", 0, typicalName, memory)
 
 	const rest = "\n\nTuning lowers NodeLocal's queries to %s.\n" +

@@ -75,7 +75,7 @@ func TestSections(t *testing.T) {
 	got := frontSections(parsed)["costs"] + costSections(parsed)["costs"] + costSections(parsed)["bulk"]
 	for _, want := range []string{
 		"| CPU per lookup on a typical node, not counting CoreDNS's own (µs) | 0 | 1 | 3 |\n",
-		"| CPU of cache and CoreDNS per uncached external name (µs) | 10 | 11 | 13 |\n",
+		"| CPU of cache and CoreDNS per uncached external name, under load (µs) | 10 | 11 | 13 |\n",
 		"| The cache's unreclaimable memory (MiB) | 0 | 1 | 3 |\n",
 		"costs 3% more CPU than with no cache",
 		"3% more CPU with dnsguard than with no cache, and 1% more with NodeLocal",
