@@ -1,8 +1,7 @@
-# Plays random overlapping faults, with new seeds every night. Most runs find a violation, so this
-# job would hide the failures of nightly.yml. See e2e/robustness/README.md#when-a-seed-fails.
+# Plays random overlapping faults, with new seeds in each run. Most runs find a violation, so it is
+# started by hand, before a release. See e2e/robustness/README.md#when-a-seed-fails.
 name: random
 on:
-  schedule: [{cron: "27 4 * * *"}]
   workflow_dispatch:
 permissions: {contents: read}
 
