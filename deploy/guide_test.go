@@ -49,7 +49,7 @@ func TestGuide(t *testing.T) {
 	helm := regexp.MustCompile(`helm (?:install|upgrade) (\S+) oci://REGISTRY/charts/dnsguard --version \S+ -n (\S+)([^\n]*)`).FindAllStringSubmatch(guide, -1)
 	for _, m := range helm {
 		var presets []string
-		for _, file := range regexp.MustCompile(`-f deploy/helm/dnsguard/presets/(\w+)`).FindAllStringSubmatch(m[3], -1) {
+		for _, file := range regexp.MustCompile(`-f deploy/helm/dnsguard/presets/(\S+)\.yaml`).FindAllStringSubmatch(m[3], -1) {
 			presets = append(presets, file[1])
 		}
 		text, err := Presets(presets...)

@@ -319,7 +319,10 @@ func checkPrivileges(t *testing.T, cfg *config.Config, spec corev1.PodSpec, c co
 		t.Errorf("hostPID %v, hostIPC %v, %+v", spec.HostPID, spec.HostIPC, spec.SecurityContext)
 	}
 	want := []corev1.Capability{"BPF", "NET_ADMIN", "NET_RAW", "PERFMON"}
-	if cfg.Kubernetes.DNSService.Namespace == "openshift-dns" { // CRI-O
+	switch {
+	case cfg.Intercept.Mode == config.InterceptNone: // loads no eBPF program
+		want = []corev1.Capability{"NET_ADMIN"}
+	case cfg.Kubernetes.DNSService.Namespace == "openshift-dns": // CRI-O
 		want = append(want, "SYS_ADMIN")
 	}
 	confined(t, c, want)

@@ -32,16 +32,7 @@ func Chart(c *chart.Chart, namespace, values string) ([]byte, error) {
 }
 
 func renderWith(e engine.Engine, c *chart.Chart, release, namespace, values string) ([]byte, error) {
-	v, err := chartutil.ReadValues([]byte(values))
-	if err != nil {
-		return nil, err
-	}
-	options := chartutil.ReleaseOptions{Name: release, Namespace: namespace, IsInstall: true}
-	rendered, err := chartutil.ToRenderValues(c, v, options, nil)
-	if err != nil {
-		return nil, err
-	}
-	files, err := e.Render(c, rendered)
+	files, err := renderFiles(e, c, release, namespace, values)
 	if err != nil {
 		return nil, err
 	}
@@ -53,4 +44,18 @@ func renderWith(e engine.Engine, c *chart.Chart, release, namespace, values stri
 		}
 	}
 	return []byte(out.String()), nil
+}
+
+// renderFiles returns the text of each template by its path, such as dnsguard/templates/NOTES.txt.
+func renderFiles(e engine.Engine, c *chart.Chart, release, namespace, values string) (map[string]string, error) {
+	v, err := chartutil.ReadValues([]byte(values))
+	if err != nil {
+		return nil, err
+	}
+	options := chartutil.ReleaseOptions{Name: release, Namespace: namespace, IsInstall: true}
+	rendered, err := chartutil.ToRenderValues(c, v, options, nil)
+	if err != nil {
+		return nil, err
+	}
+	return e.Render(c, rendered)
 }
