@@ -36,12 +36,8 @@ func TestHelm(t *testing.T) {
 		w.disableOn(w.without)
 		w.kubectl("-n", "kube-system", "rollout", "status", "ds/dnsguard")
 	})
-	w.kubectl("delete", "--cascade=foreground", "-f", dist+"install.yaml")
+	w.removeFromNodes()
 	w.kubectl("label", "node", "--all", "dnsguard.io/off-")
-	for _, n := range []*node{w.with, w.without} { // as on a new node
-		_, err := kubelab.Output(w.timeout(), n.Namespace, "nft", "add table inet dnsguard-fail-open; delete table inet dnsguard-fail-open")
-		w.must(err)
-	}
 	linkLocal := netip.MustParseAddrPort("169.254.20.10:53")
 
 	run := w.runDocumented
@@ -136,14 +132,8 @@ func TestHelm(t *testing.T) {
 
 	w.usePrivateRegistry()
 
-	for _, n := range []*node{w.with, w.without} {
-		if state := w.networkState(n); strings.Contains(state, "dnsguard") || strings.Contains(state, "169.254.20.10") {
-			t.Errorf("left on %s:\n%s", n.Name, state)
-		}
-		if left := w.attachedPrograms(n); left > 0 {
-			t.Errorf("%d eBPF programs are left on %s", left, n.Name)
-		}
-	}
+	w.expectCleanNode(w.with)
+	w.expectCleanNode(w.without)
 	w.await("dnsguard's objects to be deleted", func(ctx context.Context) error {
 		out, err := w.Kubectl(ctx, "get", "-A", "-o", "name", "pods,daemonsets,configmaps,secrets,serviceaccounts,roles,rolebindings,clusterroles,clusterrolebindings")
 		if left := regexp.MustCompile(`.*dnsguard.*`).FindAllString(out, -1); len(left) > 0 {
@@ -268,6 +258,28 @@ func (w *fixture) expectWaiting(n *node) {
 	out, err := w.Shell(w.timeout(), ".", "kubectl dnsguard status --all 2>&1 || true")
 	if err != nil || strings.Count(out, want) != 1 {
 		w.t.Errorf("the plugin does not print %q: %v\n%s", want, err, out)
+	}
+}
+
+// removeFromNodes deletes the fixture's dnsguard and the table that outlives it, so that both nodes
+// are like new ones.
+func (w *fixture) removeFromNodes() {
+	w.t.Helper()
+	w.kubectl("delete", "--cascade=foreground", "-f", dist+"install.yaml")
+	for _, n := range []*node{w.with, w.without} {
+		_, err := kubelab.Output(w.timeout(), n.Namespace, "nft", "add table inet dnsguard-fail-open; delete table inet dnsguard-fail-open")
+		w.must(err)
+	}
+}
+
+// expectCleanNode checks that a node has no table, interface, route or eBPF program of dnsguard's.
+func (w *fixture) expectCleanNode(n *node) {
+	w.t.Helper()
+	if state := w.networkState(n); strings.Contains(state, "dnsguard") || strings.Contains(state, "169.254.20.10") {
+		w.t.Errorf("dnsguard has changed the network of %s:\n%s", n.Name, state)
+	}
+	if count := w.attachedPrograms(n); count > 0 {
+		w.t.Errorf("%d eBPF programs are attached on %s", count, n.Name)
 	}
 }
 

@@ -88,6 +88,7 @@ func startMesh(t *testing.T, pod *testbed.Namespace) *meshClient {
 	if err != nil {
 		t.Fatal(err)
 	}
+	t.Cleanup(m.process.Kill)
 	m.awaitRounds(2)
 	m.early = m.failed()
 	return m
@@ -192,22 +193,40 @@ func (m *meshClient) stop() meshResult {
 func TestIncident(t *testing.T) {
 	w := realTimeFixture(t)
 	defer w.shortenResync()()
-	without := startMesh(t, w.without.pod)
-	hangs := w.endpointOf(w.without, "app=client", without)
+	control := startMesh(t, w.without.pod)
+	hangs := w.endpointOf(w.without, "app=client", control)
 	answered := startMesh(t, w.with.pod)
-	var guarded *meshClient
-	for range 32 { // each attempt picks one of two pods at random
-		guarded = startMesh(t, w.netns(w.with, "app=excluded"))
-		if w.endpointOf(w.with, "app=excluded", guarded) == hangs {
-			break
+	guarded := w.startMeshPinnedTo(hangs, "app=excluded")
+	w.await("the guard to rest", func(context.Context) error {
+		listens, err := w.with.HasConntrackListener()
+		if listens {
+			return errors.New("it listens to conntrack events")
 		}
-		guarded.stop()
-		guarded = nil
-	}
-	if guarded == nil {
-		t.Fatalf("no flow of the excluded pod leads to %v", hangs)
-	}
+		return err
+	})
+	w.checkIncident(hangs, control, map[string]*meshClient{"answered by dnsguard": answered, "guarded only": guarded})
+}
 
+// startMeshPinnedTo starts a client whose conntrack entry leads to the given CoreDNS pod. The label
+// selects the client's pod on dnsguard's node.
+func (w *fixture) startMeshPinnedTo(endpoint netip.Addr, label string) *meshClient {
+	w.t.Helper()
+	for range 32 { // each attempt picks one of two pods at random
+		m := startMesh(w.t, w.netns(w.with, label))
+		if w.endpointOf(w.with, label, m) == endpoint {
+			return m
+		}
+		m.stop()
+	}
+	w.t.Fatalf("no flow of %s leads to %v", label, endpoint)
+	return nil
+}
+
+// checkIncident hangs and deletes the CoreDNS pod that the control is pinned to, and then stops the
+// clients. The control must have had an outage, and the protected clients no failed lookup.
+func (w *fixture) checkIncident(hangs netip.Addr, control *meshClient, protected map[string]*meshClient) {
+	t := w.t
+	t.Helper()
 	var victim *node
 	for _, n := range []*node{w.with, w.without} {
 		if w.podOn(n, dnsLabel).Status.PodIP == hangs.String() {
@@ -218,26 +237,20 @@ func TestIncident(t *testing.T) {
 		t.Fatalf("no CoreDNS pod has the address %v", hangs)
 	}
 	name := w.podOn(victim, dnsLabel).Metadata.Name
-	w.await("the guard to rest", func(context.Context) error {
-		listens, err := w.with.HasConntrackListener()
-		if listens {
-			return errors.New("it listens to conntrack events")
-		}
-		return err
-	})
 	w.must(syscall.Kill(w.process(victim, dnsLabel), syscall.SIGSTOP))
-	w.deleteHungPod(name, hangs, without)
+	w.deleteHungPod(name, hangs, control)
 	w.kubectl("-n", "kube-system", "rollout", "status", "deploy/coredns")
-	for _, m := range []*meshClient{without, guarded, answered} {
+	control.awaitRounds(2)
+	for _, m := range protected {
 		m.awaitRounds(2)
 	}
 
-	r := without.stop()
+	r := control.stop()
 	t.Logf("without dnsguard: %d of %d resolutions failed, the slowest took %v", r.failed, r.resolutions, r.worst)
 	if r.failed-r.early < meshNames {
 		t.Errorf("only %d resolutions failed: no outage:\n%s", r.failed-r.early, r.output)
 	}
-	for what, m := range map[string]*meshClient{"answered by dnsguard": answered, "guarded only": guarded} {
+	for what, m := range protected {
 		r := m.stop()
 		t.Logf("%s: %d of %d resolutions failed, the slowest took %v", what, r.failed, r.resolutions, r.worst)
 		if r.failed > r.early {
