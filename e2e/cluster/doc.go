@@ -1,7 +1,7 @@
 // Package cluster tests a release's image and install.yaml on a real Kubernetes
 // cluster, which package kubelab starts. Run the tests as root, after "scripts/deps.sh test long":
 //
-//	go test -tags long ./e2e/cluster -v -timeout 40m
+//	go test -tags long ./e2e/cluster -v -timeout 70m
 //	go test -tags long ./e2e/cluster -v -timeout 40m -run TestIncident
 //
 // The first run builds Kubernetes into .cache/e2e, which takes about 14 minutes.
@@ -13,6 +13,7 @@
 //	TestAnswers    pods and hosts get the same answers on both nodes
 //	TestCheckNode  scripts/check-node.sh passes, fails and cleans up when it should
 //	TestIncident   c-ares clients with one UDP socket, while their CoreDNS pod hangs
+//	TestGuardOnly  the same with the guard-only preset, which must add nothing to the node
 //	TestFlap       a bypassed pod, while a CoreDNS pod that answers keeps turning unready
 //	TestHeadless   clients of a headless Service, while its only pod is replaced
 //	TestInstall    the quick start, the install guide and the plugin; see "make samples"
