@@ -6,6 +6,7 @@ import (
 	"context"
 	"fmt"
 	"net/netip"
+	"os"
 	"regexp"
 	"strings"
 	"testing"
@@ -71,18 +72,24 @@ func TestChart(t *testing.T) {
 		w.kubectl("wait", "--for=condition=Established", "crd/"+d[0]+"."+d[1])
 	}
 	w.apply("apiVersion: v1\nkind: Namespace\nmetadata: {name: openshift-dns}")
-	for _, flags := range []string{
-		"-n kube-system --set podMonitor.enabled=true,prometheusRule.enabled=true",
-		"-n kube-system -f presets/kubespray.yaml",
-		"-n kube-system -f presets/rke2.yaml",
-		"-n openshift-dns -f presets/openshift.yaml",
-	} {
+	const chart = "../../deploy/helm/dnsguard"
+	presets, err := os.ReadDir(chart + "/presets")
+	w.must(err)
+	variants := []string{"-n kube-system --set podMonitor.enabled=true,prometheusRule.enabled=true"}
+	for _, preset := range presets {
+		namespace := "kube-system"
+		if preset.Name() == "openshift.yaml" {
+			namespace = "openshift-dns"
+		}
+		variants = append(variants, "-n "+namespace+" -f presets/"+preset.Name())
+	}
+	for _, flags := range variants {
 		// kubectl fails on empty input, so an error of Helm's fails the pipeline.
-		_, err := w.Shell(w.timeout(), "../../deploy/helm/dnsguard", "helm template dnsguard . --kube-version 1.25.0 "+flags+" | kubectl apply --dry-run=server -f -")
+		_, err := w.Shell(w.timeout(), chart, "helm template dnsguard . --kube-version 1.25.0 "+flags+" | kubectl apply --dry-run=server -f -")
 		w.must(err)
 	}
 	alerts := guideCommand(t, "start/install.md", "Without Helm", "podmonitor.yaml")
-	_, err := w.Shell(w.timeout(), "../..", alerts+" --dry-run=server")
+	_, err = w.Shell(w.timeout(), "../..", alerts+" --dry-run=server")
 	w.must(err)
 }
 
