@@ -186,7 +186,8 @@ func golden(t *testing.T, name, got string) {
 
 // nodeLocal returns a script that sets a node up as NodeLocal DNSCache does (initIptables
 // in cmd/node-cache/app/cache_app.go). It uses a bridge, since some kernels lack the
-// dummy driver.
+// dummy driver. In a container, iptables-legacy needs the host to have loaded ip_tables and
+// ip6_tables (CONTRIBUTING.md).
 func nodeLocal(program string, addrs ...netip.Addr) string {
 	var b strings.Builder
 	b.WriteString("ip link add nodelocaldns type bridge\n")

@@ -13,6 +13,9 @@ runs:
         sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0
         # Bridged pods need it to reach Services, and it is not loaded on demand.
         sudo modprobe br_netfilter
+        # Some tests run iptables-legacy, which cannot load these from a container.
+        # Jobs without those tests share this step, so it must not fail on a kernel that lacks the modules.
+        sudo modprobe --all ip_tables ip6_tables || true
         # One load test needs 250,000 conntrack entries, and another has to fill the table.
         sudo modprobe nf_conntrack
         sudo sysctl -w net.netfilter.nf_conntrack_max=262144
