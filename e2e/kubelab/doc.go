@@ -21,6 +21,8 @@
 //
 //   - A node is a PID namespace that dies with this process and writes only to a
 //     private tmpfs. SIGKILL leaves only empty cgroups and one temporary directory.
-//   - The host's network, files and sysctls are never changed.
+//   - The host's network, files and sysctls are never changed, with one exception. If
+//     /sys/fs/cgroup is cgroup v2, starting a node enables all available controllers in
+//     its cgroup.subtree_control, and they stay enabled.
 //   - The package polls for conditions and never sleeps for a fixed time.
 package kubelab

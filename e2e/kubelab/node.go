@@ -116,6 +116,9 @@ func (n *Node) start(number int) error {
 	if err != nil {
 		return err
 	}
+	if err := enableControllers(cgroupRoot); err != nil {
+		return fmt.Errorf("enable cgroup controllers for kubelet: %w", err)
+	}
 
 	args := []string{"--pid", "--fork", "--kill-child", "--mount-proc", "--uts", "--ipc", "sh", "/run/node.sh"}
 	files := map[string][]byte{
@@ -153,17 +156,48 @@ func (n *Node) Run(program string, args ...string) error {
 	return err
 }
 
+const cgroupRoot = "/sys/fs/cgroup"
+
 // cgroups returns the cgroup v2 root, or the root of each v1 controller.
 func cgroups() ([]string, error) {
-	const root = "/sys/fs/cgroup"
-	if _, err := os.Stat(filepath.Join(root, "cgroup.procs")); err == nil {
-		return []string{root}, nil
+	if _, err := os.Stat(filepath.Join(cgroupRoot, "cgroup.procs")); err == nil {
+		return []string{cgroupRoot}, nil
 	}
-	files, err := filepath.Glob(root + "/*/cgroup.procs")
+	files, err := filepath.Glob(cgroupRoot + "/*/cgroup.procs")
 	for i, f := range files {
 		files[i] = filepath.Dir(f)
 	}
 	return files, err
+}
+
+// enableControllers enables all available controllers for the children of root, if root itself is
+// cgroup v2. kubelet exits if its cgroup lacks one that it uses, such as hugetlb, which systemd
+// does not enable. runc enables them all too, so only a host that has run no container lacks them.
+func enableControllers(root string) error {
+	available, err := os.ReadFile(filepath.Join(root, "cgroup.controllers"))
+	if errors.Is(err, fs.ErrNotExist) { // cgroup v1, or a hybrid host
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	control := filepath.Join(root, "cgroup.subtree_control")
+	text, err := os.ReadFile(control)
+	if err != nil {
+		return err
+	}
+
+	enabled := strings.Fields(string(text))
+	var missing []string
+	for controller := range strings.FieldsSeq(string(available)) {
+		if !slices.Contains(enabled, controller) {
+			missing = append(missing, "+"+controller)
+		}
+	}
+	if len(missing) == 0 {
+		return nil
+	}
+	return os.WriteFile(control, []byte(strings.Join(missing, " ")), 0)
 }
 
 // PowerOff simulates a power loss. The node stops responding, and the API server is not
