@@ -58,9 +58,7 @@ func TestDirectSameAsCoreDNS(t *testing.T) {
 	if realTime && (got.udp.packets > control.udp.packets*11/10 || got.tcp.packets > control.tcp.packets*11/10) {
 		t.Error("want at most a tenth more packets than from CoreDNS")
 	}
-	if asked := countUncached(t, n.dns...); realTime && asked > 0 {
-		t.Errorf("CoreDNS got %d queries, want none", asked)
-	}
+	n.expectNotForwarded(uncachedZone)
 }
 
 func (n *eksNode) measureTraits() traits {

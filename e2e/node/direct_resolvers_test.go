@@ -27,6 +27,9 @@ func newNodeWithTwoResolvers(t *testing.T) (n *node, second *testbed.DNSPod) {
 	return n, second
 }
 
+// uncachedZone contains the names of lookUpNew.
+const uncachedZone = "uncached.example.com."
+
 // countUncached returns how many queries for the names of lookUpNew the servers have received.
 func countUncached(t *testing.T, servers ...*testbed.DNSPod) (sum int) {
 	t.Helper()
@@ -34,7 +37,7 @@ func countUncached(t *testing.T, servers ...*testbed.DNSPod) (sum int) {
 		counts, err := server.Counts()
 		must(t, err)
 		for question, count := range counts {
-			if strings.HasSuffix(question.Name, ".uncached.example.com.") {
+			if strings.HasSuffix(question.Name, "."+uncachedZone) {
 				sum += count
 			}
 		}
@@ -64,6 +67,15 @@ func (n *node) lookUpNew(count int, pause time.Duration) {
 	}
 }
 
+// lookUpNewOverTCP resolves new external names from n.pod, with glibc over TCP. Those queries are
+// never reinjected, so CoreDNS does not hide a failure of dnsguard's own forwarding.
+func (n *node) lookUpNewOverTCP() {
+	n.t.Helper()
+	for i := range 10 {
+		n.expectUncachedAddr(testbed.Glibc, n.pod.Namespace, clusterIP4, fmt.Sprint("tcp", i, ".", uncachedZone), "use-vc")
+	}
+}
+
 func TestHealthyResolversShareQueries(t *testing.T) {
 	t.Parallel()
 	n, second := newNodeWithTwoResolvers(t)
@@ -79,9 +91,7 @@ func TestHealthyResolversShareQueries(t *testing.T) {
 		t.Logf("the resolvers got %d and %d queries", a, b)
 		return 4*min(a, b) >= a+b
 	})
-	if asked := countUncached(t, n.dns...); asked > 0 {
-		t.Errorf("CoreDNS got %d queries, want none", asked)
-	}
+	n.expectNotForwarded(uncachedZone)
 }
 
 func TestOneResolverFails(t *testing.T) {
@@ -98,9 +108,8 @@ func TestOneResolverFails(t *testing.T) {
 			n, _ := newNodeWithTwoResolvers(t)
 			must(t, n.external.Server.SetFaults(faults))
 			n.lookUpNew(80, 0)
-			if asked := countUncached(t, n.dns...); asked > 0 {
-				t.Errorf("CoreDNS got %d queries, want none", asked)
-			}
+			n.lookUpNewOverTCP()
+			n.expectNotForwarded(uncachedZone)
 		})
 	}
 }
@@ -113,9 +122,8 @@ func TestDirectResolverWithoutUDP(t *testing.T) {
 	d := n.startCache(directRoot)
 	n.awaitIntercepted(n.pod, clusterIP4)
 	n.lookUpNew(40, 0)
-	if asked := countUncached(t, n.dns...); asked > 0 {
-		t.Errorf("CoreDNS got %d queries, want none", asked)
-	}
+	n.lookUpNewOverTCP()
+	n.expectNotForwarded(uncachedZone)
 	d.expectReady()
 }
 
@@ -152,9 +160,7 @@ func TestBusyNameWithoutTTL(t *testing.T) {
 			t.Error("want about one a second")
 		}
 	}
-	if asked := countUncached(t, n.dns...); asked > 0 {
-		t.Errorf("CoreDNS got %d queries, want none", asked)
-	}
+	n.expectNotForwarded(uncachedZone)
 }
 
 func TestOnlyResolverDies(t *testing.T) {

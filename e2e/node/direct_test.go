@@ -109,9 +109,7 @@ func TestDirectFollowsCorefileEdits(t *testing.T) {
 		n.expectLookups(resolvingPod{n.pod, "default", ""}, clusterIP4, map[string]string{name: want, unaffected: "192.0.2.3"})
 	}
 	expect("192.0.2.2")
-	if asked := n.count(name, dns.TypeA); asked > 0 {
-		t.Errorf("without a rule, CoreDNS got %d queries", asked)
-	}
+	n.expectNotForwarded(name)
 
 	for _, edit := range []struct{ corefile, want string }{{withRule, "192.0.2.77"}, {testbed.KubeadmCorefile, "192.0.2.2"}} {
 		n.reloadCoreDNS(edit.corefile)
@@ -123,9 +121,7 @@ func TestDirectFollowsCorefileEdits(t *testing.T) {
 		}
 		expect(edit.want)
 	}
-	if asked := n.count(unaffected, dns.TypeA); asked > 0 {
-		t.Errorf("CoreDNS got %d queries for a name without a rule", asked)
-	}
+	n.expectNotForwarded(unaffected)
 }
 
 // The chart's preset, with the Corefile of EKS.
@@ -154,10 +150,12 @@ func TestEKSPreset(t *testing.T) {
 			n.expectLookups(resolvingPod{n.pod, "default", eksDomain}, clusterIP4,
 				map[string]string{"cart": "10.96.7.5", "api.example.com": "192.0.2.2", private: tt.want})
 			for _, name := range []string{"api.example.com.", "api.example.com." + eksDomain + "."} {
-				if viaCoreDNS, atResolver := n.count(name, dns.TypeA), askedOf(t, n.external, name); viaCoreDNS > 0 || atResolver == 0 {
-					t.Errorf("%s: CoreDNS got %d queries and the resolver %d, want none and some", name, viaCoreDNS, atResolver)
+				n.expectNotForwarded(name)
+				if askedOf(t, n.external, name) == 0 {
+					t.Errorf("the resolver got no query for %s", name)
 				}
 			}
+			n.expectDirect(n.pod.Namespace, clusterIP4, "preset")
 			if leaked := askedOf(t, n.external, private+".") > 0; leaked != (tt.blocks == "") {
 				t.Errorf("the node's resolver was asked for %s: %t", private, leaked)
 			}
@@ -301,8 +299,8 @@ func TestAirGappedResolver(t *testing.T) {
 			for _, libc := range libcs {
 				await(t, "the new address", func() bool { return n.getaddrinfo(libc, n.pod.Namespace, clusterIP4, name) == "10.9.0.2" })
 			}
-			if asked := n.count(name, dns.TypeA); tt.hosts != "" && asked > 0 {
-				t.Errorf("CoreDNS got %d queries, although dnsmasq answers the probe", asked)
+			if tt.hosts != "" { // dnsmasq answers the probe
+				n.expectNotForwarded(name)
 			}
 			d.expectReady()
 		})

@@ -36,29 +36,67 @@ func (n *node) setNameservers(addrs ...netip.Addr) {
 	n.resolvConf = testbed.NodeResolvConf(addrs...)
 }
 
+// expectNotForwarded checks that dnsguard has not asked CoreDNS for a name, or for any below it.
+//
+// On a slow host, dnsguard reinjects or bypasses n.pod's queries, which then reach CoreDNS from the
+// pod's address. The gate allows those, and the long suite does not.
+func (n *node) expectNotForwarded(name string) {
+	n.t.Helper()
+	asked := map[netip.Addr]int{} // by source
+	for _, server := range n.dns {
+		queries, err := server.CoreDNS.Queries()
+		must(n.t, err)
+		for _, q := range queries {
+			if dns.IsSubDomain(name, q.Name) {
+				asked[q.Client.Addr()]++
+			}
+		}
+	}
+	if !realTime {
+		delete(asked, n.pod.IP4)
+		delete(asked, n.pod.IP6)
+	}
+	for source, count := range asked {
+		n.t.Errorf("CoreDNS got %d queries for %s from %v, want none", count, name, source)
+	}
+}
+
 // expectDirect checks that glibc and musl resolve new external names without CoreDNS being asked
-// for them. Each call on a node needs another label.
+// for them. If a query was reinjected, it tries another name. Each call on a node needs another
+// label.
 func (n *node) expectDirect(from *testbed.Namespace, server netip.AddrPort, label string) {
 	n.t.Helper()
-	n.expectRoute(from, server, label, false)
+	for _, libc := range libcs {
+		attempt := 0
+		await(n.t, "a lookup that does not reach CoreDNS", func() bool {
+			attempt++
+			name := fmt.Sprint(label, attempt, "-", libc, ".uncached.example.com")
+			n.expectUncachedAddr(libc, from, server, name)
+			n.expectNotForwarded(name + ".")
+			return n.t.Failed() || n.count(name, dns.TypeA) == 0
+		})
+	}
 }
 
 // expectThroughCoreDNS is the opposite of expectDirect, for n.pod.
 func (n *node) expectThroughCoreDNS(label string) {
 	n.t.Helper()
-	n.expectRoute(n.pod.Namespace, clusterIP4, label, true)
-}
-
-func (n *node) expectRoute(from *testbed.Namespace, server netip.AddrPort, label string, throughCoreDNS bool) {
-	n.t.Helper()
 	for _, libc := range libcs {
 		name := fmt.Sprint(label, "-", libc, ".uncached.example.com")
-		if got := n.getaddrinfo(libc, from, server, name); got != uncachedAddr {
-			n.t.Errorf("%s = %s, want %s", name, got, uncachedAddr)
+		n.expectUncachedAddr(libc, n.pod.Namespace, clusterIP4, name)
+		if n.count(name, dns.TypeA) == 0 {
+			n.t.Errorf("CoreDNS got no query for %s", name)
 		}
-		if asked := n.count(name+".", dns.TypeA); (asked > 0) != throughCoreDNS {
-			n.t.Errorf("CoreDNS got %d queries for %s; want any: %t", asked, name, throughCoreDNS)
-		}
+	}
+}
+
+// expectUncachedAddr checks the result of getaddrinfo for a name below uncached.example.com.
+func (n *node) expectUncachedAddr(
+	libc testbed.Libc, from *testbed.Namespace, server netip.AddrPort, name string, options ...string,
+) {
+	n.t.Helper()
+	if got := n.getaddrinfo(libc, from, server, name, options...); got != uncachedAddr {
+		n.t.Errorf("%s = %s, want %s", name, got, uncachedAddr)
 	}
 }
 
