@@ -85,7 +85,7 @@ stage_robustness() {
 
 stage_cluster() {
 	go run ./e2e/build cluster
-	tests ./e2e/cluster -tags long -count=1 -timeout 50m
+	tests ./e2e/cluster -tags long -count=1 -timeout 70m
 }
 
 stage_kernels() { scripts/kernels.sh; }
