@@ -79,6 +79,14 @@ func TestCheckNodeScript(t *testing.T) {
 			patterns: `"dnsguard top"*) row "$ours" served "$(hits served)" $(($(hits served) < 20 ? $(hits served) : 20)) ;;`,
 			exitCode: 1, want: "FAILED   the cache keeps serving: the pod is not cached\nskipped  a Service", createsObject: true,
 		},
+		"the name keeps expiring without the API server": {
+			patterns: `"dnsguard top"*) row "" 10.244.0.5 "$(hits served)" 5 ;;`,
+			exitCode: 1, want: "FAILED   repeated queries come from the cache: dnsguard has not learned", createsObject: true,
+		},
+		"an unknown pod has no hits": {
+			patterns: `"dnsguard top"*) row "" 10.244.0.5 "$(hits served)" 0 ;;`,
+			exitCode: 1, want: "FAILED   repeated queries come from the cache: the pod is not cached", createsObject: true,
+		},
 		"addresses in another order": {
 			patterns: `*"exec served"*headless*) address "10.0.0.2 Name: x Address: 10.0.0.1" ;;
 				*headless*) address "10.0.0.1 Name: x Address: 10.0.0.2" ;;`,

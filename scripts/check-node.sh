@@ -339,10 +339,13 @@ is_cached() {
 	look_up control "$stable"
 	count_hits "$1" || return
 
-	if [ "$hits" -eq 0 ] || [ $((misses - misses_before)) -ge $((lookups / 2)) ]; then
+	# Without the API server, dnsguard keeps the name for only 2 s, so even a cached pod can have new misses.
+	if [ "$hits" -eq 0 ]; then
 		problem="the pod is not cached"
 	elif $can_opt_out && [ "$named" -eq 0 ]; then
 		problem="dnsguard has not learned of the new pods from the API server, so it serves the control too"
+	elif [ $((misses - misses_before)) -ge $((lookups / 2)) ]; then
+		problem="the pod is not cached"
 	elif $can_opt_out && [ "$control_hits" -gt "$control_before" ]; then
 		problem="the pod that opts out is cached too"
 	else
