@@ -118,6 +118,10 @@ func TestCheckNodeScript(t *testing.T) {
 		"no plugin":     {missing: "kubectl-dnsguard", exitCode: 2, want: "kubectl-dnsguard is not on your PATH"},
 		"no permission": {patterns: `*"can-i delete namespaces") echo no ;;`, exitCode: 2, want: "can-i delete namespaces"},
 		"observing":     {patterns: `"dnsguard status"*) echo '  "state": "observing",' ;;`, exitCode: 2, want: "only observes"},
+		"the guard alone": {
+			patterns: `"dnsguard status"*) echo '  "state": "none",' ;;`,
+			exitCode: 2, want: "needs a node on which dnsguard intercepts queries",
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			// Write the fakes first: they could not run while another test's fork held them open.

@@ -145,8 +145,10 @@ architecture: ${info}architecture}
 runtime: ${info}containerRuntimeVersion}") || fail "cannot read the node $node: see the error above"
 
 	read_status || fail "cannot query dnsguard on $node: see the error above, and 'kubectl dnsguard status --all'"
-	[ "$(json_strings state <<<"$status")" != observing ] ||
-		fail "dnsguard only observes on $node: turn its cache on first (docs/start/install.md#staged-rollout)"
+	case $(json_strings state <<<"$status") in
+	observing) fail "dnsguard only observes on $node: turn its cache on first (docs/start/install.md#staged-rollout)" ;;
+	none) fail "intercept.mode is none on $node: this script needs a node on which dnsguard intercepts queries" ;;
+	esac
 	cluster_domain=$(json_strings clusterDomain <<<"$status")
 
 	# With watchPods: false, dnsguard ignores annotations, and so serves the control too.
