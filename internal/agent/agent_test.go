@@ -47,9 +47,11 @@ func writeFile(t *testing.T, path, text string) {
 func started(t *testing.T, text string, options ...func(*agent)) *agent {
 	t.Helper()
 	cfg := parse(t, text)
-	cfg.Listen = nil
 	ctx, shutdown := context.WithCancel(t.Context())
 	a := newAgent(Options{Log: io.Discard, Version: "test"}, cfg, shutdown)
+	// Pretend that the sockets are open. An empty cfg.Listen would also turn off the watch on all
+	// Services and the freshness tracker.
+	a.listening = cfg.Listen
 	t.Cleanup(func() {
 		shutdown()
 		if err := a.close(); err != nil {

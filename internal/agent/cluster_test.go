@@ -71,7 +71,10 @@ func TestNotReadyUntilListsAreApplied(t *testing.T) {
 	api := httptest.NewServer(http.HandlerFunc(serveEmptyCluster))
 	t.Cleanup(api.Close) // after the agent has ended its watches
 	a := startedWithAPI(t, api.URL, closedPort)
-	eventually(t, "the watches to sync", func() bool { return a.watcher.Stats().Synced })
+	eventually(t, "the watches to sync", func() bool {
+		stats := a.watcher.Stats()
+		return stats.Synced && stats.Services.Synced
+	})
 
 	for _, step := range []struct {
 		applied      string

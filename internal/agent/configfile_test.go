@@ -19,7 +19,6 @@ func TestReportConfigFile(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "config.yaml")
 	resolvConf := filepath.Join(t.TempDir(), "resolv.conf")
 	a := started(t, standalone)
-	a.settings.Config.Listen = config.Default().Listen // started has removed it
 	a.options.Path = path
 	a.options.Load = func() (*config.Config, error) { return config.Load(path, nil) }
 	hash := a.settings.Config.Hash()
