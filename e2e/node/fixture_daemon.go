@@ -328,7 +328,8 @@ func withShortLease(n *node, more ...string) []string {
 	return append(settings, more...)
 }
 
-// guardOnly returns the settings that run the guard without interception.
+// guardOnly returns the settings that run the guard without interception. Unlike the chart's
+// preset, they keep a listener, on loopback.
 func guardOnly() []string {
 	return []string{"intercept: {mode: none}", "listen: [127.0.0.1]"}
 }

@@ -91,6 +91,26 @@ func TestGuardFreesPinnedClients(t *testing.T) {
 	t.Logf("purge latency: %v s in total for %v purges", d.metric("dnsguard_guard_purge_latency_seconds_sum"), d.metric("dnsguard_guard_purge_latency_seconds_count"))
 }
 
+// The chart's guard-only preset has these settings.
+func TestGuardWithoutListener(t *testing.T) {
+	t.Parallel()
+	n := newCoreDNSNode(t, testbed.KubeadmCorefile)
+	d := n.start("a", "intercept: {mode: none}", "listen: []", httpPort)
+	defer d.stop()
+	// ss also lists a health check's UDP socket while that is being connected.
+	await(t, "the daemon to listen only for HTTP", func() bool {
+		sockets := n.run("ss", "--listening", "--numeric", "--tcp", "--udp", "--processes")
+		return strings.Count(sockets, fmt.Sprintf("pid=%d,", d.proc.Pid())) == 1 && strings.Contains(sockets, ":9453 ")
+	})
+
+	c := n.pinnedClients()
+	dead, alive := n.dns[0], n.dns[1]
+	must(t, dead.Kill())
+	n.setEndpoints(alive)
+	n.awaitRecovery(c.at(dead), alive)
+	wantUndisturbed(t, d, c.at(alive))
+}
+
 // Without conntrack events, sweeps must find the entries that a lagging kube-proxy recreates.
 func TestGuardPurgesWithoutEvents(t *testing.T) {
 	t.Parallel()

@@ -355,20 +355,27 @@ func TestObserveOnBlockedNode(t *testing.T) {
 	}
 }
 
-// Observe mode does not watch all Services, and its commands work without that watch.
-func TestObserveWithoutServiceWatch(t *testing.T) {
+// Observe mode and the guard alone do not watch all Services, and their commands work without that
+// watch.
+func TestCommandsWithoutServiceWatch(t *testing.T) {
 	t.Parallel()
-	n := newCoreDNSNode(t, testbed.KubeadmCorefile)
-	n.API.Forbid("/api/v1/services") // a request would raise a warning
-	d := n.start("a", observeMode, "listen: []")
-	defer d.stop()
-	for name, want := range map[string]string{serviceName("cart"): "NOERROR", serviceName("missing"): "NXDOMAIN"} {
-		if _, out := n.command("explain", "--config", d.config, name); !strings.Contains(out, want) {
-			t.Errorf("explain %s lacks %s:\n%s", name, want, out)
-		}
-	}
-	if code, out := n.command("status", "--config", d.config); code != exitOK || strings.Contains(out, "cannot watch Services") {
-		t.Errorf("status (exit %d): %s", code, out)
+	for _, mode := range []string{"observe", "none"} {
+		t.Run(mode, func(t *testing.T) {
+			t.Parallel()
+			n := newCoreDNSNode(t, testbed.KubeadmCorefile)
+			n.API.Forbid("/api/v1/services") // a request would raise a warning
+			d := n.start("a", "intercept: {mode: "+mode+"}", "listen: []")
+			defer d.stop()
+			for name, want := range map[string]string{serviceName("cart"): "NOERROR", serviceName("missing"): "NXDOMAIN"} {
+				if _, out := n.command("explain", "--config", d.config, name); !strings.Contains(out, want) {
+					t.Errorf("explain %s lacks %s:\n%s", name, want, out)
+				}
+			}
+			code, out := n.command("status", "--config", d.config)
+			if code != exitOK || strings.Contains(out, "cannot watch Services") {
+				t.Errorf("status (exit %d): %s", code, out)
+			}
+		})
 	}
 }
 

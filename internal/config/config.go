@@ -26,6 +26,7 @@ import (
 type Config struct {
 	// The addresses to serve, over UDP and TCP. The port defaults to 53. With 'intercept.mode:
 	// none' they must be local addresses. With 'observe' and 'cluster-ip' the list may be empty.
+	// With 'none' it may be empty if 'guard.enabled' is true. The guard then runs alone.
 	Listen []netip.AddrPort `yaml:"listen,flow" default:"169.254.20.10" allowed:"IP[:port]"`
 
 	// The Unix socket that the CLI uses to reach the daemon.
@@ -73,6 +74,15 @@ type Config struct {
 
 	// What '/metrics' exports.
 	Metrics Metrics `yaml:"metrics"`
+}
+
+// Caches reports whether the daemon serves clients from its cache. It does not in observe mode, or
+// if the guard runs alone.
+func (c *Config) Caches() bool {
+	if c.Intercept.Mode == InterceptNone {
+		return len(c.Listen) > 0
+	}
+	return c.Intercept.Mode != InterceptObserve
 }
 
 // Metrics selects optional metrics.

@@ -6,7 +6,8 @@ package config
 var flagHelp = map[string]string{
 	"listen": "" +
 		"The addresses to serve, over UDP and TCP. The port defaults to 53. With 'intercept.mode:" +
-		" none' they must be local addresses. With 'observe' and 'cluster-ip' the list may be empty.",
+		" none' they must be local addresses. With 'observe' and 'cluster-ip' the list may be empty." +
+		" With 'none' it may be empty if 'guard.enabled' is true. The guard then runs alone.",
 
 	"control": "" +
 		"The Unix socket that the CLI uses to reach the daemon.",
